@@ -25,7 +25,6 @@ use self::output::{log, prompt};
 use self::setup::{check, container, doctor, import, init, join, migrate, new_node, reset};
 use self::show::{config, events, explain, history, simulate, top};
 pub use self::show::{members, replay, services, status};
-use crate::compat::old_names::{self, CommandLine};
 use crate::config::{Config, ConfigError, Source};
 use crate::daemon::keepalived::migration;
 use crate::daemon::start::Configured;
@@ -367,7 +366,7 @@ pub fn main() -> u8 {
         return keepalived::main();
     }
     complete::answer_shell();
-    let CommandLine { words, is_release } = old_names::command_line(std::env::args_os());
+    let words: Vec<_> = std::env::args_os().collect();
     let Cli { paths, command } = tips::parse(&words).unwrap_or_else(|error| error.exit());
     absent::PATHS.get_or_init(|| paths.clone());
     match command {
@@ -388,7 +387,6 @@ pub fn main() -> u8 {
         Command::RotateKey => ask::request_and_print(&paths.socket, &Request::RotateKey, ask::CHANGE_TIMEOUT),
         Command::Token(command) => token::run(&command, &paths),
         Command::Voter(command) => voter::run(&command, &paths.socket),
-        Command::Remove(args) if is_release => voter::release_name(&args, &paths.socket),
         Command::Remove(args) => voter::remove(&args, &paths.socket),
         Command::Members(args) => members::run(&args, &paths.socket),
         Command::Status(args) => status::run(&args, &paths.socket),
@@ -608,7 +606,7 @@ mod tests {
         let mut both = read(status::json(&snapshot));
         both["members"] = read(members::json(&snapshot))["members"].clone();
         both["services"] = read(services::json(&snapshot))["services"].clone();
-        assert_eq!(both, serde_json::to_value(old_names::json(&snapshot)).unwrap());
+        assert_eq!(both, serde_json::to_value(&snapshot).unwrap());
         assert!(members::json(&snapshot).starts_with("{\n  \"schema\": 1,\n"));
     }
 }

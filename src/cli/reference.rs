@@ -63,8 +63,7 @@ fn page_of_metrics_is_current() {
     let helps: std::collections::BTreeMap<&str, &str> =
         exported.lines().filter_map(|line| line.strip_prefix("# HELP ")?.split_once(' ')).collect();
     for (name, help) in helps {
-        let is_old = help.starts_with("Old name") || name.contains("certificate_remaining");
-        if is_old || exported.contains(&format!("# TYPE {name} counter")) {
+        if exported.contains(&format!("# TYPE {name} counter")) {
             continue;
         }
         let sample = exported.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('{'));

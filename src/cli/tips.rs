@@ -1,10 +1,12 @@
 //! Tips for a mistyped command line. clap suggests the most similar word, but `reset` is no substitute for `restart`.
 
 use super::Cli;
-use crate::compat::old_names;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Error, Parser};
 use std::ffi::OsString;
+
+/// The only options that can come before a command. Each has a value.
+const GLOBAL_OPTIONS: [&str; 3] = ["--config", "--state-dir", "--socket"];
 
 /// Commands of any level that destroy something, and options that turn off a safeguard.
 const NEVER_SUGGESTED: &[&str] = &[
@@ -98,11 +100,18 @@ fn remove_harmful_tips(error: &mut Error) {
 }
 
 fn tip_for_guess(words: &[OsString]) -> Option<&'static str> {
-    let positions = old_names::command_positions(words);
+    let positions = command_positions(words);
     let typed: String =
         positions.iter().map(|at| words[*at].to_string_lossy().to_lowercase() + " ").collect();
     let is_typed = |guess: &&str| typed.starts_with(&format!("{guess} "));
     GUESSES.iter().find(|(guesses, _)| guesses.iter().any(is_typed)).map(|(_, tip)| *tip)
+}
+
+/// The positions of all words except the program's name, options, and the values of global options.
+fn command_positions(words: &[OsString]) -> Vec<usize> {
+    let is_option = |at: usize| words[at].as_encoded_bytes().starts_with(b"-");
+    let is_value = |at: usize| GLOBAL_OPTIONS.iter().any(|option| words[at - 1] == *option);
+    (1..words.len()).filter(|at| !is_option(*at) && !is_value(*at)).collect()
 }
 
 #[cfg(test)]

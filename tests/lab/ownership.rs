@@ -249,21 +249,18 @@ fn token_release_frees_only_the_name_of_a_node_that_is_gone() {
                 lab.nodes[0].run(&["members", "--state", "failed"]).status.success()
             });
         };
-        ends(&lab, 1, "token release lb2", 1, "lb2 is alive");
-        ends(&lab, 1, "token release lb9", 1, "there is no member lb9");
+        ends(&lab, 1, "remove lb2 --powered-off", 1, "lb2 is alive");
+        ends(&lab, 1, "remove lb9 --powered-off", 1, "there is no member lb9");
         kill(&mut lab);
-        ends(&lab, 1, "token release lb2", 0, "lb2 is removed");
-        ends(&lab, 1, "token release lb2", 1, "lb2");
+        ends(&lab, 1, "remove lb2 --powered-off", 0, "lb2 is removed");
         join_again(&mut lab);
 
         lab.nodes[1].must(&["leave"]);
         lab.node(2).reap();
-        ends(&lab, 1, "token release lb2", 1, "the name lb2 is already free");
         join_again(&mut lab);
 
         kill(&mut lab);
-        ends(&lab, 1, "voter recover --keep lb1 --the-others-are-off", 0, "the only voters are lb1");
+        ends(&lab, 1, "voter recover --keep lb1 --others-powered-off", 0, "the only voters are lb1");
         ends(&lab, 1, "remove lb2", 0, "lb2 is removed");
-        ends(&lab, 1, "token release lb2", 1, "lb2");
     });
 }

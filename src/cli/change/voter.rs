@@ -201,19 +201,6 @@ fn is_alive(name: &str, socket: &Path) -> bool {
     alive.any(|member| member.name == name || member.id == name)
 }
 
-/// Like [`remove`] without `--force`, but fails if the node has left the cluster: its name is already free.
-pub(in crate::cli) fn release_name(args: &Remove, socket: &Path) -> u8 {
-    let members = match ask::snapshot(socket, None) {
-        Ok(snapshot) => snapshot.members,
-        Err(code) => return code,
-    };
-    let named: Vec<&Member> = members.iter().filter(|member| member.name == args.name).collect();
-    if !named.is_empty() && named.iter().all(|member| member.state == MemberState::Left) {
-        return fail(&format!("the name {} is already free: that node is no longer a member", args.name));
-    }
-    remove(&Remove::named(&args.name, &args.answers), socket)
-}
-
 /// Whether the node is one of two voters and has failed. If only its network has failed, it still owns its VIPs, and no program
 /// can find that out.
 fn needs_confirmation(name: &str, socket: &Path) -> bool {

@@ -1,6 +1,5 @@
 //! Prints results to standard output, and errors and warnings to standard error.
 
-use crate::compat::old_names;
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::summary::Summary;
 use serde::Serialize;
@@ -62,7 +61,7 @@ pub fn snapshot_json(snapshot: &Snapshot, part: impl Serialize) -> String {
         part: T,
     }
     let Snapshot { schema, version, node, .. } = snapshot;
-    json(&old_names::json(&Whole { schema: *schema, version, node, health: snapshot.summary(), part }))
+    json(&Whole { schema: *schema, version, node, health: snapshot.summary(), part })
 }
 
 /// Returns `value` as a single line of JSON.

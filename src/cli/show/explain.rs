@@ -5,7 +5,6 @@ use crate::cli::output::human::marked;
 use crate::cli::output::print::{self, Output};
 use crate::cli::output::table::{self, Cell, Tone};
 use crate::cli::{ANSWER_TIMEOUT, fail, no_daemon};
-use crate::compat::old_names;
 use crate::io::api::control;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Health, Member, MemberState, Need, Request, Response, Snapshot, Vip};
@@ -92,7 +91,7 @@ fn json(vip: &Vip, members: &[Member]) -> String {
         members: Vec<&'a Member>,
     }
     let members = members.iter().filter(|member| could_own(member) && vip.allows(member)).collect();
-    print::json(&old_names::json(&Explanation { vip, members }))
+    print::json(&Explanation { vip, members })
 }
 
 /// Whether the node could own a VIP if its checks and its settings allow it.

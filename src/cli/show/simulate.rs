@@ -3,7 +3,6 @@
 use crate::cli::output::print::{self, Output};
 use crate::cli::output::table::{self, Cell, Tone};
 use crate::cli::{ANSWER_TIMEOUT, ask};
-use crate::compat::old_names;
 use crate::io::api::control;
 use haclusterd_proto::control::{Forecast, Request, Response};
 use std::path::Path;
@@ -38,7 +37,7 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
         Err(code) => return code,
     };
     print::text(&match args.output {
-        Output::Json => print::json(&old_names::json(&forecast)),
+        Output::Json => print::json(&forecast),
         _ => render(&args.down, &forecast, print::color()),
     });
     warn_of_missing_ports(socket);

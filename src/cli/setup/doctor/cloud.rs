@@ -128,8 +128,7 @@ fn show_nodes(vip: &Vip, snapshot: &Snapshot, report: &mut Report) {
 /// Why the node could not move the VIP in its cloud.
 fn cloud_error(node: &str, vip: &str, snapshot: &Snapshot) -> Option<String> {
     let problems = snapshot.summary().problems.into_iter();
-    let of_node = problems
-        .filter(|it| crate::compat::old_names::is_cloud_unusable(it) && it.subject.as_deref() == Some(node));
+    let of_node = problems.filter(|it| it.code == "cloud_unusable" && it.subject.as_deref() == Some(node));
     of_node.map(|problem| problem.text).find(|text| text.split(' ').any(|word| word == vip))
 }
 

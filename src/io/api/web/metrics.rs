@@ -1,6 +1,5 @@
 //! Metrics in the format of Prometheus, for `/metrics` and `haclusterd metrics`. docs/reference/metrics.md lists them.
 
-use crate::compat::old_names;
 use haclusterd_proto::control::{Health, Member, MemberState, Snapshot, Vip, VipState};
 use haclusterd_proto::member::CheckState;
 use haclusterd_proto::service::{ServerState, ServiceState};
@@ -42,7 +41,7 @@ pub fn text(snapshot: &Snapshot) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = encode(&mut text, &registry);
-    old_names::metrics(&text)
+    text
 }
 
 /// Adds a gauge without labels.

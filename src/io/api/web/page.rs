@@ -1,7 +1,6 @@
 //! The status page, and its live updates, which are server-sent events.
 
 use super::{Body, View, answer, plain, respond};
-use crate::compat::old_names;
 use crate::io::sys::clock;
 use crate::io::sys::connection_limit::Slot;
 use bytes::Bytes;
@@ -100,7 +99,7 @@ impl Viewer {
             outage_codes: &Summary::OUTAGE_CODES,
             unix_ms: clock::wall_ms(),
         };
-        let text = serde_json::to_string(&old_names::json(&update)).unwrap_or_default();
+        let text = serde_json::to_string(&update).unwrap_or_default();
         Some((Ok(Frame::data(format!("data: {text}\n\n").into())), self))
     }
 }
