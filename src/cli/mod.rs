@@ -272,10 +272,6 @@ Exit codes:
     // `haclusterd-nginx.service` runs this before they start.
     #[command(hide = true)]
     PrepareNginx,
-    /// Adapt the newly installed haclusterd.service to this host's state directory.
-    // The packages run this before they restart the daemon.
-    #[command(hide = true)]
-    PrepareUnit,
     #[command(hide = true)]
     Completions(packaging::Completions),
     #[command(hide = true)]
@@ -408,7 +404,6 @@ pub fn main() -> u8 {
         Command::Reload(force) => orders::reload(force, &paths.socket),
         Command::Metrics => metrics(&paths),
         Command::PrepareNginx => prepare_nginx(&paths),
-        Command::PrepareUnit => setup::unit::prepare(),
         Command::Completions(args) => packaging::completions(&args),
         Command::Man(args) => packaging::man(&args),
         Command::Explain(args) => explain::run(&args, &paths.socket),

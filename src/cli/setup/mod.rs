@@ -14,4 +14,3 @@ pub(super) mod new_node;
 pub(super) mod probe;
 pub(super) mod reset;
 pub(super) mod running;
-pub(super) mod unit;

@@ -1,7 +1,7 @@
 //! Replaces `keepalived.service` by `haclusterd.service`, within one lease.
 
-use crate::cli::setup::unit::systemctl;
 use crate::cli::{DEFAULT_CONFIG, Paths};
+use crate::io::sys::command::{Account, command};
 use crate::io::sys::systemd::service_of;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use std::fs;
@@ -69,6 +69,17 @@ pub(super) fn replace(socket: &Path) -> Result<(), String> {
         }
     }
     systemctl(&["start", NEW]).map(drop)
+}
+
+/// Returns what `systemctl` prints.
+fn systemctl(arguments: &[&str]) -> Result<String, String> {
+    let words: Vec<String> = ["systemctl"].iter().chain(arguments).map(ToString::to_string).collect();
+    let output = command(&words, Account::own())?.output().map_err(|error| format!("systemctl: {error}"))?;
+    if !output.status.success() {
+        let why = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("`{}` has failed: {}", words.join(" "), why.trim()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 fn daemon(socket: &Path) -> Option<Pid> {
