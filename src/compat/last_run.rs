@@ -1,6 +1,5 @@
 //! Recognizes the release that has last run in a state directory. No file names it, so this reads the traces that each one leaves.
 
-use haclusterd_proto::Level;
 use serde_json::{Map, Value};
 
 /// Begins the number in the file `generation`. Releases before 0.3.0 read these characters as a sign and a leading zero, and do
@@ -26,15 +25,4 @@ pub(crate) fn records_copies(generation: &[u8]) -> bool {
 /// The release that has written these fields of `applied.json`, if it does not record copies.
 pub(crate) fn writer_of(applied: &Map<String, Value>) -> Release {
     if applied.contains_key(FIELD_OF_LEVEL_3) { Release::Level3 } else { Release::Level2 }
-}
-
-/// Makes `applied` look as if the running daemon of this level had written it, instead of `found`. Returns false if that
-/// needs no change.
-pub(crate) fn attribute(applied: &mut Map<String, Value>, found: Release, running: Level) -> bool {
-    match (running, found) {
-        (Level(2), Release::Level3) => applied.remove(FIELD_OF_LEVEL_3),
-        (Level(3), Release::Level2) => applied.insert(FIELD_OF_LEVEL_3.into(), false.into()),
-        _ => return false,
-    };
-    true
 }

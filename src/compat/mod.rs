@@ -7,6 +7,5 @@
 //! below both.
 
 pub(crate) mod last_run;
-pub(crate) mod old_checks;
 pub(crate) mod old_names;
 pub(crate) mod old_settings;

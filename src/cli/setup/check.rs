@@ -77,15 +77,6 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         print::error(&format!("warning: {warning}"));
     }
 
-    let mut members = snapshot.iter().flat_map(|snapshot| &snapshot.members);
-    if let Some(level) = members.find(|member| member.is_self).and_then(|member| member.level)
-        && let Err(error) = state::copies::note_running(&options.state_dir, level)
-    {
-        print::error(&format!(
-            "warning: cannot record which release runs, so an upgrade may change the routes in force: {error}"
-        ));
-    }
-
     let (configured, mut warnings) = match read(&options, args.daemon.is_some()) {
         Ok(found) => found,
         Err(error) => {
@@ -202,10 +193,7 @@ fn read(options: &Options, needs_state: bool) -> Result<(Configured, Vec<String>
         Err(error) if !needs_state => return read_for_other_node(options, error),
         files => files?,
     };
-    let mut warnings = files.warnings();
-    if state::applied::has_earlier_release_run(dir) {
-        warnings.extend(crate::compat::old_checks::weakened(&files.configured.config));
-    }
+    let warnings = files.warnings();
     Ok((files.configured, warnings))
 }
 

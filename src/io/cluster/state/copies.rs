@@ -5,7 +5,6 @@ use super::{APPLIED, COPIES, GENERATION, StateError, applied, side_files};
 use crate::compat::last_run::{self, Release};
 use crate::config::Copies;
 use crate::io::cluster::identity::store::read_private;
-use haclusterd_proto::Level;
 use serde_json::{Map, Value};
 use std::path::Path;
 
@@ -22,18 +21,6 @@ pub fn store(dir: &Path, copies: &Copies) -> Result<(), StateError> {
     }
     super::lock_unless_retired(dir)?
         .map_or(Ok(()), |state| side_files::replace(&state, COPIES, &json(copies)))
-}
-
-/// Records the level of the running daemon for an upgrade. Levels 2 and 3 only differ in `applied.json`, and each keeps the
-/// other's until a shared key of the file changes.
-pub fn note_running(dir: &Path, level: Level) -> Result<(), StateError> {
-    let Some(mut record) = applied_fields(dir) else { return Ok(()) };
-    if !earlier_release(dir).is_some_and(|found| last_run::attribute(&mut record, found, level)) {
-        return Ok(());
-    }
-
-    super::lock_unless_retired(dir)?
-        .map_or(Ok(()), |state| side_files::replace(&state, APPLIED, &json(&record)))
 }
 
 fn stored(dir: &Path) -> Option<Copies> {
