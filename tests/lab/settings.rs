@@ -80,9 +80,10 @@ fn file_without_a_version_can_be_applied_again_and_again_and_is_still_tried() {
             ("preempt = true", "apply --overwrite --dry-run", 0, "+preempt = true"),
             ("preempt = true", "apply --overwrite", 0, "version 3"),
             ("interface = 'eht0'", "apply --overwrite", 1, "no interface eht0"),
-            ("interface = 'eht0'", "apply --force", 1, "both --overwrite and --force"),
+            ("interface = 'eht0'", "apply --force", 1, "add --overwrite"),
+            ("interface = 'eht0'", "apply --overwrite", 1, "both --overwrite and --force"),
             ("interface = 'eht0'", "apply --overwrite --force --dry-run", 0, "+interface"),
-            ("", "apply --force", 0, "version 4"),
+            ("", "apply --overwrite", 0, "version 4"),
         ] {
             std::fs::write(&file, shown.replace("[[vip]]", &format!("[[vip]]\n{key}"))).unwrap();
             ends(&lab, 1, &format!("settings {command} {}", file.display()), code, answer);

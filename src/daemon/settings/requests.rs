@@ -2,7 +2,6 @@
 
 use super::checker::Checker;
 use super::trial::{Caution, Trial};
-use crate::compat::old_settings;
 use crate::config::{ParsedSettings, level, settle};
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
@@ -23,24 +22,6 @@ pub(in crate::daemon) async fn trial(node: &Handles, caution: Caution) -> Result
     Ok(Trial::new(snapshot, caution))
 }
 
-/// For a text that is refused because it has no version line, `--force` only stands for `--overwrite`. So the trial still runs.
-fn as_meant(node: &Handles, request: SettingsRequest, caution: Caution) -> (SettingsRequest, Caution) {
-    let present = &node.document.newest().document.settings;
-    let needs_version =
-        !old_settings::means_first_version(None, present.version, old_settings::is_made_by_init(present));
-    let lacks_version =
-        |text: &str| settle::Replacement::parse(text, None).is_ok_and(|text| text.based_on().is_none());
-
-    match request {
-        SettingsRequest::Apply { text }
-            if caution == Caution::Forced && needs_version && lacks_version(&text) =>
-        {
-            (SettingsRequest::Overwrite { text }, Caution::Usual)
-        }
-        other => (other, caution),
-    }
-}
-
 /// Returns once the voters have decided the change, if it is one.
 pub(in crate::daemon) async fn change(
     node: &Handles,
@@ -48,9 +29,7 @@ pub(in crate::daemon) async fn change(
     request: SettingsRequest,
     caution: Caution,
 ) -> Result<(), String> {
-    let (request, caution) = as_meant(node, request, caution);
     let trial = trial(node, caution).await?;
-    // 0.1.1 recognizes these texts by their first words.
     let text = match &request {
         SettingsRequest::Show | SettingsRequest::Apply { .. } | SettingsRequest::Overwrite { .. } => format!(
             "new cluster settings: {}",
@@ -93,10 +72,9 @@ pub(in crate::daemon) async fn dry_run(
     request: &SettingsRequest,
     caution: Caution,
 ) -> CommandResult {
-    let (request, caution) = as_meant(node, request.clone(), caution);
     let trial = trial(node, caution).await?;
     let present = &node.document.newest().document;
-    let (next, warnings) = checker.change(present, &request, &trial)?;
+    let (next, warnings) = checker.change(present, request, &trial)?;
     let levels = (&node.document.required_level(present), &level::of_document(&next));
     releases::check_change(levels, &next, node.identity.node, &node.transport)?;
     let Settings { version, text } = next.settings;
