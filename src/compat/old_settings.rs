@@ -4,7 +4,6 @@
 //! - Once there were settings, they ignored the files. So the file as it is found after an upgrade proposes nothing.
 //! - They ran notify programs that the settings name. A node goes on running those that it has run before.
 //! - A `[[vip]]` in a file has replaced the interfaces of the settings, even if it names none. That stays for those VIPs.
-//! - Their scripts expect version 0 of the settings after `init`, and `[[vip]]` in the file after `join`.
 
 use crate::config::hooks::Notify;
 use crate::config::{self, Address, Config, ParsedSettings, Vip};
@@ -93,16 +92,6 @@ pub(crate) fn refuse_new_programs(
     Err("vip.notify…: belongs to one host; write it into a [[vip]] with the same addresses in each node's file, or use a \
          [[hook]]"
         .into())
-}
-
-/// Whether the settings were never changed since `init` has made them.
-pub(crate) fn is_made_by_init(settings: &Settings) -> bool {
-    settings.version == 1 && settings.text.starts_with(config::SETTINGS_HEADER)
-}
-
-/// Whether a text that names the version `from`, or none, is based on the settings that `init` has made.
-pub(crate) fn means_first_version(from: Option<u64>, present: u64, made_by_init: bool) -> bool {
-    from.unwrap_or(0) == 0 && (present == 0 || made_by_init)
 }
 
 #[cfg(test)]

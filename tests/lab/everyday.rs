@@ -179,8 +179,7 @@ fn change_can_be_tried_confirmed_and_undone_on_a_node_that_joined_later() {
         assert_eq!(vips(lb4), 1);
         lb4.must(&["settings", "undo", "--to", "2"]);
         assert_eq!(vips(lb4), 2);
-        // That is what scripts of earlier releases call the settings of `init`.
-        lb4.must(&["settings", "undo", "--to", "0"]);
+        lb4.must(&["settings", "undo", "--to", "1"]);
         assert_eq!(vips(lb4), 1);
     });
 }

@@ -281,9 +281,6 @@ fn was_unchanged(socket: &Path) -> Result<bool, u8> {
 fn undo(to: Option<u64>, confirmation: &Confirmation, force: Force, socket: &Path) -> Result<u8, u8> {
     let all = history(socket)?;
     let present = all.last().ok_or_else(|| fail(&"the cluster settings were never changed"))?;
-    // Scripts of earlier releases call the settings of `init` version 0.
-    let first =
-        all.first().filter(|first| first.version == 1 && first.text.starts_with(config::SETTINGS_HEADER));
 
     if to.is_none() && was_unchanged(socket)? {
         let mut text =
@@ -297,8 +294,8 @@ fn undo(to: Option<u64>, confirmation: &Confirmation, force: Force, socket: &Pat
         return Ok(ask::succeed(&text));
     }
 
-    let to = to.unwrap_or(present.version.saturating_sub(1)).max(first.map_or(0, |first| first.version));
-    if first == Some(present) {
+    let to = to.unwrap_or(present.version.saturating_sub(1));
+    if all.len() == 1 && present.version == 1 && present.text.starts_with(config::SETTINGS_HEADER) {
         return Err(fail(&"the cluster settings were never changed"));
     }
     let earlier = all.iter().find(|one| one.version == to);

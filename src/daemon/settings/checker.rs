@@ -119,7 +119,7 @@ impl Checker {
                 check_version(
                     replacement.based_on().or(overwritten),
                     version,
-                    old_settings::is_made_by_init(&document.settings),
+                    is_made_by_init(&document.settings),
                 )?;
                 Ok(replacement.into_text())
             }
@@ -208,11 +208,17 @@ fn parse(settings: &Settings) -> Result<ParsedSettings<'_>, String> {
     ParsedSettings::parse(settings).map_err(|error| error.to_string())
 }
 
+/// Whether the settings were never changed since `init` has made them.
+fn is_made_by_init(settings: &Settings) -> bool {
+    settings.version == 1 && settings.text.starts_with(crate::config::SETTINGS_HEADER)
+}
+
 /// Checks that an edited text is based on the present `version`, so that nobody undoes a change without having seen it.
 fn check_version(from: Option<u64>, version: u64, made_by_init: bool) -> Result<(), String> {
     match from {
         Some(from) if from == version => Ok(()),
-        _ if old_settings::means_first_version(from, version, made_by_init) => Ok(()),
+        // Nobody has changed the settings yet.
+        None if version == 0 || made_by_init => Ok(()),
         Some(from) => Err(format!(
             "the text was made from version {from}, but the cluster now has version {version}: start again \
              with `haclusterd settings show`"
@@ -293,6 +299,7 @@ mod tests {
         assert!(check_version(None, 0, false).is_ok());
         assert!(check_version(None, 1, true).is_ok());
         assert!(check_version(None, 1, false).is_err());
+        assert!(check_version(Some(0), 1, true).is_err());
         assert!(check_version(None, 2, false).unwrap_err().contains("version = 2"));
         assert!(check_version(Some(1), 2, false).unwrap_err().contains("made from version 1"));
         assert!(check_version(Some(2), 2, false).is_ok());
