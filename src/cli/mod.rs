@@ -168,7 +168,7 @@ Exit codes:
     /// Replace this node's key. No VIP moves.
     #[command(after_help = "\
 All voters must be in contact. The node keeps its name, its ID and its vote. Backups
-with the old key become useless, and release 0.1.1 can no longer run in this cluster.
+with the old key become useless.
 
 Example: haclusterd rotate-key
 

@@ -47,7 +47,7 @@ pub fn three_nodes() -> Snapshot {
             differences: vec![],
             keepalived_nodes: vec![],
             nodes_with_only_weights: vec![],
-            level: Level::FIRST,
+            level: Level::OLDEST,
         },
         members: vec![member(1, 150), member(2, 100), member(3, 100)],
         vips: vec![Vip {
@@ -258,7 +258,7 @@ fn member(number: u8, base_priority: u8) -> Member {
         incarnation: format!("{:02x}", 0xa0 + number).repeat(16),
         settings_version: 0,
         config_differs: false,
-        level: Some(Level::FIRST),
+        level: Some(Level::OLDEST),
         unreadable: false,
         second_address: None,
         silent_address: None,

@@ -13,7 +13,6 @@ use crate::io::hooks::Hooks;
 use crate::io::sys::local;
 use futures::FutureExt;
 use haclusterd_proto::VipId;
-use haclusterd_proto::compat::Release;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -80,15 +79,12 @@ impl Workers {
     }
 
     /// Tells the core thread which ports other nodes may test, and which ones serve HTTP, if that has changed.
-    pub fn port_changes(&mut self, config: &Config, of_all: Release) -> Vec<ToCore> {
+    pub fn port_changes(&mut self, config: &Config) -> Vec<ToCore> {
         let mut endpoints = self.checks.nginx_endpoints();
         let mut sockets = local::sockets(config, &endpoints);
 
-        let mut proxied = Vec::new();
-        if of_all.tests_port_of_proxy() {
-            let is_listed = sockets.iter().any(|socket| socket.port() == 80);
-            proxied = self.checks.proxied_vips(config, is_listed);
-        }
+        let is_listed = sockets.iter().any(|socket| socket.port() == 80);
+        let proxied = self.checks.proxied_vips(config, is_listed);
         if proxied.iter().any(|(_, is_tested)| *is_tested) {
             endpoints.push(([0; 4], 80).into());
             sockets = local::sockets(config, &endpoints);

@@ -291,7 +291,7 @@ pub(in crate::cli) fn reload(force: settings::Force, socket: &Path) -> u8 {
         Ok(snapshot) => snapshot,
         Err(code) => return code,
     };
-    let code = ask::request_and_print(socket, &force.wrap(Request::Reload, socket), ask::CHANGE_TIMEOUT);
+    let code = ask::request_and_print(socket, &force.wrap(Request::Reload), ask::CHANGE_TIMEOUT);
     // A node whose file must change too follows later, so this is no reason to fail.
     let deadline = Instant::now() + ANSWER_TIMEOUT;
     while Instant::now() < deadline

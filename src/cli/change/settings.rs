@@ -11,7 +11,6 @@ use crate::config;
 use crate::daemon::settings::replaced_vips;
 use crate::io::api::control;
 use clap::Subcommand;
-use haclusterd_proto::Level;
 use haclusterd_proto::control::{MemberState, Request, Response, SettingsRequest, SettingsVersion, Snapshot};
 use haclusterd_proto::settings::MAX_TEXT;
 use std::collections::BTreeSet;
@@ -28,14 +27,9 @@ pub(in crate::cli) struct Force {
 }
 
 impl Force {
-    /// The request to send. Daemons of earlier releases try no change, and do not know the option.
-    pub fn wrap(self, request: Request, socket: &Path) -> Request {
-        let knows_option =
-            |now: Snapshot| now.members.iter().any(|it| it.is_self && it.level >= Some(Level::FORECASTS));
-        if self.force && control::snapshot(socket, ANSWER_TIMEOUT).is_ok_and(knows_option) {
-            return Request::Forced(Box::new(request));
-        }
-        request
+    /// The request to send.
+    pub fn wrap(self, request: Request) -> Request {
+        if self.force { Request::Forced(Box::new(request)) } else { request }
     }
 }
 
@@ -208,7 +202,7 @@ pub(in crate::cli) fn try_change(
 
 /// Prints the warnings that a change would cause, and returns the settings after it.
 fn dry_run(request: SettingsRequest, force: Force, socket: &Path) -> Result<String, u8> {
-    let answer = ask::request_change(socket, &force.wrap(Request::DryRun(request), socket), ANSWER_TIMEOUT)?;
+    let answer = ask::request_change(socket, &force.wrap(Request::DryRun(request)), ANSWER_TIMEOUT)?;
     let mut text = answer.as_str();
     while let Some((warning, rest)) = text.strip_prefix("# warning: ").and_then(|text| text.split_once('\n'))
     {
@@ -271,7 +265,7 @@ fn render_history(all: &[SettingsVersion], output: Output) -> String {
     text
 }
 
-/// Whether the last command on this node has left the settings as they were. A daemon of an earlier release refuses the question.
+/// Whether the last command on this node has left the settings as they were.
 fn was_unchanged(socket: &Path) -> Result<bool, u8> {
     let answer =
         control::ask(socket, &Request::WasUnchanged, ANSWER_TIMEOUT).map_err(|error| fail(&error))?;
@@ -327,11 +321,8 @@ pub(in crate::cli) fn change(request: SettingsRequest, force: Force, socket: &Pa
     let before =
         control::snapshot(socket, ANSWER_TIMEOUT).map(|snapshot| remarks(&snapshot)).unwrap_or_default();
     let checks_before = shared_checks(socket);
-    let text = match ask::request_change(
-        socket,
-        &force.wrap(Request::Settings(request), socket),
-        ask::CHANGE_TIMEOUT,
-    ) {
+    let text = match ask::request_change(socket, &force.wrap(Request::Settings(request)), ask::CHANGE_TIMEOUT)
+    {
         Ok(text) => text,
         Err(code) => return code,
     };

@@ -11,7 +11,7 @@ use crate::io::api::control;
 use crate::io::cloud;
 use crate::io::sys::netlink;
 use clap::Subcommand;
-use haclusterd_proto::control::{MemberState, Request, Response, SettingsRequest};
+use haclusterd_proto::control::{Request, Response, SettingsRequest};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{Level, Role};
 use ipnet::IpNet;
@@ -263,13 +263,9 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
             if let Some(key) = clear.iter().find(|key| keys.lines().any(|line| line.starts_with(*key))) {
                 return fail(&format!("{key} cannot be both set and cleared; remove one of the options"));
             }
-            let may_find =
-                || ask::snapshot(socket, None).is_ok_and(|now| now.cluster.level >= Level::ONE_PLACE);
-            let keys = if clear.iter().any(|key| key == INTERFACE) && may_find() {
-                keys + &find_line()
-            } else {
-                keys
-            };
+            if clear.iter().any(|key| key == INTERFACE) {
+                keys += &find_line();
+            }
             let clear = clear
                 .iter()
                 .cloned()
@@ -376,11 +372,7 @@ fn find_interface(
     if let Some(name) = named {
         return Ok(interface_line(name));
     }
-    // Nodes that do not find the subnet, or cannot look for it, use the same name as this one.
+    // Nodes that do not find the subnet use the same name as this one.
     let other = found.filter(|found| Some(found.as_str()) != default);
-    let mut members = snapshot.members.iter().filter(|member| member.state != MemberState::Left);
-    let may_find = snapshot.cluster.level >= Level::ONE_PLACE
-        || other.is_some() && members.all(|member| member.level >= Some(Level::ONE_PLACE));
-    let find = if may_find { find_line() } else { String::new() };
-    Ok(other.as_deref().map(interface_line).unwrap_or_default() + &find)
+    Ok(other.as_deref().map(interface_line).unwrap_or_default() + &find_line())
 }

@@ -219,7 +219,7 @@ fn with_way_back(text: &str, seeds: &[SocketAddr], args: &Args, joined: &Joined)
     let mut file = config::settle::parse(text)?;
     let mut seeds: toml_edit::Array = seeds.iter().map(ToString::to_string).collect();
 
-    // Otherwise, the file must stay readable for 0.2.0.
+    // Only where hosts come and go must a node find its cluster by name, and join again by itself.
     if args.create_with.is_some() || membership::forgets(&joined.document) {
         let names = args.peers.iter().filter(|peer| peer.address().is_none());
         seeds.extend(names.take(MAX_SEEDS).map(ToString::to_string));
@@ -237,7 +237,7 @@ fn with_way_back(text: &str, seeds: &[SocketAddr], args: &Args, joined: &Joined)
     Ok(file.to_string())
 }
 
-/// `[cluster]` and `[[vip]]` for the new node's file. With routes or rules there, 0.2.0 would ignore later changes of them.
+/// `[cluster]` and `[[vip]]` for the new node's file. Routes and rules stay in the cluster settings.
 fn copy_for_file(config: &Config) -> String {
     let mut config = config.clone();
     for vip in &mut config.vips {

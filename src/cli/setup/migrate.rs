@@ -22,8 +22,8 @@ use crate::io::cluster::join::{NodeRequest, peers, token_file};
 use crate::io::cluster::state::address::FoundAddress;
 use crate::io::cluster::state::finished::Finished;
 use crate::io::sys::local;
+use haclusterd_proto::Role;
 use haclusterd_proto::control::{MemberState, Request, Snapshot, TokenRequest};
-use haclusterd_proto::{Level, Role};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -31,8 +31,8 @@ use std::time::{Duration, Instant};
 /// How long the daemon may take for a step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(15);
 const TOKEN_TTL: Duration = Duration::from_secs(3600);
-const OTHER_TIMERS: &str = "For other timers, go back, and add an option such as --profile lan (lease 500ms).\n\
-                            A host that joins with a release before 0.3.0 shortens the lease to 500ms.\n\n";
+const OTHER_TIMERS: &str =
+    "For other timers, go back, and add an option such as --profile lan (lease 500ms).\n\n";
 /// A step can take this many leases longer than [`STEP_TIMEOUT`].
 const LEASES_PER_STEP: u32 = 8;
 
@@ -336,7 +336,8 @@ fn undo(running: &Running, before: &Snapshot, socket: &Path) -> Result<String, u
             "{name} would not learn that VRRP decides again, and become a second owner: start it first. If it is gone for good: haclusterd remove {name}"
         )));
     }
-    let mut known = others.iter().filter(|member| member.level >= Some(Level::MIGRATION_END));
+    // Only a connected member reports whether it runs a keepalived.conf.
+    let mut known = others.iter().filter(|member| member.level.is_some());
     let unfinished = &before.cluster.keepalived_nodes;
     if let Some(other) = known.find(|member| !unfinished.is_empty() && !unfinished.contains(&member.name)) {
         return Err(fail(&format!(

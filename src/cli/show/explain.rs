@@ -52,7 +52,7 @@ pub fn run(args: &Args, socket: &Path) -> u8 {
     0
 }
 
-/// Returns the VIP with its ranking. That stays empty if the daemon is of an earlier release.
+/// Returns the VIP with its ranking. That stays empty if the daemon does not answer.
 pub(super) fn with_ranking(vip: &Vip, socket: &Path, timeout: Duration) -> Vip {
     let mut vip = vip.clone();
     if let Ok(Response::Ranking(ranking)) =

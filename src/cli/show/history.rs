@@ -71,7 +71,7 @@ pub(super) fn entries<'a>(moves: &'a [OwnerChange], outages: &'a [Outage]) -> Ve
     all
 }
 
-/// Asks the daemon for the outages. One of an earlier release knows none.
+/// Asks the daemon for the outages. Empty if it does not answer.
 pub(super) fn outages(socket: &Path, timeout: Duration) -> Vec<Outage> {
     match control::ask(socket, &Request::Outages, timeout) {
         Ok(Response::Outages(outages)) => outages,

@@ -7,7 +7,6 @@ use crate::cli::output::print::{self, Output, SnapshotArgs};
 use crate::cli::output::table::{self, Cell, Tone, paint, printable};
 use crate::cli::{ANSWER_TIMEOUT, absent, no_daemon};
 use crate::io::api::control;
-use haclusterd_proto::Level;
 use haclusterd_proto::control::{
     Cluster, Event, Finishing, Health, Member, MemberState, Mode, Snapshot, Vip, VipState,
 };
@@ -263,7 +262,7 @@ fn summary(snapshot: &Snapshot, color: bool) -> String {
     format!("cluster {id}  {members}  {}  mode {}: {protection}\n", voters(cluster, color), cluster.mode)
 }
 
-/// The members' releases, if they differ. `wide`: also if the cluster's level limits a rollback, and with that level.
+/// The members' releases, if they differ. `wide`: always, and with the cluster's level, which limits a rollback.
 fn releases(snapshot: &Snapshot, wide: bool) -> String {
     let mut names: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in &snapshot.members {
@@ -272,7 +271,7 @@ fn releases(snapshot: &Snapshot, wide: bool) -> String {
         }
     }
     let level = snapshot.cluster.level;
-    if names.len() < 2 && (level == Level::FIRST || !wide) {
+    if names.len() < 2 && !wide {
         return String::new();
     }
     let all: Vec<String> =

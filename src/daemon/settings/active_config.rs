@@ -95,7 +95,7 @@ impl ActiveConfig {
 
     /// See [`Workers::port_changes`].
     pub fn port_changes(&mut self) -> Vec<ToCore> {
-        self.workers.port_changes(&self.config, self.node.directory.common_release())
+        self.workers.port_changes(&self.config)
     }
 
     /// Stops the workers, and returns the last configuration.

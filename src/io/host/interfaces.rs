@@ -452,7 +452,7 @@ impl Interfaces {
         links.truncate(with_vips + MAX_OTHER_INTERFACES);
         let interfaces: BTreeSet<u32> = links.iter().map(|(_, link)| link.index).collect();
         let mut macs: Vec<MacAddr> = links.iter().filter_map(|(_, link)| link.mac).collect();
-        // The order stays, because nodes of earlier releases only learn the first ones.
+        // The order stays, because the member record only has room for the first ones.
         let mut distinct = BTreeSet::new();
         macs.retain(|mac| distinct.insert(*mac));
         if interfaces != self.fenced_interfaces {

@@ -11,7 +11,6 @@ use crate::cli::{Paths, ask, fail};
 use crate::config::Config;
 use crate::daemon::keepalived::migration::{self, Running};
 use crate::io::cluster::state::{self, finished::Finished};
-use haclusterd_proto::Level;
 use haclusterd_proto::control::{MemberState, Mode, Request, SettingsRequest, Snapshot};
 
 pub(super) fn run(args: &Args, paths: &Paths) -> Result<String, u8> {
@@ -106,13 +105,10 @@ fn list_changes(paths: &Paths) -> Result<Plan, u8> {
 fn check_members(snapshot: &Snapshot) -> Result<(), String> {
     for member in snapshot.members.iter().filter(|member| member.state != MemberState::Left) {
         let name = &member.name;
-        if member.state != MemberState::Alive {
+        if member.state != MemberState::Alive || member.level.is_none() {
             return Err(format!(
                 "{name} is not in contact, so a restart could interrupt a VIP; start or remove it first"
             ));
-        }
-        if member.level < Some(Level::MIGRATION_END) {
-            return Err(format!("{name} runs a release before 0.3.0; upgrade and restart it first"));
         }
     }
     Ok(())
