@@ -233,7 +233,7 @@ fn node_restored_from_an_old_backup_causes_no_second_owner() {
 }
 
 #[test]
-fn token_release_frees_only_the_name_of_a_node_that_is_gone() {
+fn remove_frees_only_the_name_of_a_node_that_is_gone() {
     in_parallel(|| {
         let mut lab = Lab::form(TWO, VIP);
         let join_again = |lab: &mut Lab| {

@@ -1,6 +1,7 @@
 //! `haclusterd check`: reads all files that the daemon reads at its start, and reports what would stop it. With `--run`, it
 //! also runs the health checks once.
 
+mod old_members;
 pub(in crate::cli) mod programs;
 mod reload;
 mod stored;
@@ -42,7 +43,8 @@ Example: haclusterd check --run
 Exit codes:
   0  the files are valid
   1  a file has mistakes, belongs to a later release, or has an edit that the
-     cluster settings contradict, or with which a VIP would lose its owner
+     cluster settings contradict, or with which a VIP would lose its owner;
+     with --daemon, also if a running member has a release before 0.6.0
   2  with --run: a health check fails that is not the role of a VIP")]
 pub struct Args {
     /// Also run each health check once; this never moves a VIP
@@ -70,7 +72,14 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         Err(error) => return fail(&error),
     };
 
-    let snapshot = control::snapshot(&options.socket, ANSWER_TIMEOUT).ok();
+    let answer = control::snapshot(&options.socket, ANSWER_TIMEOUT);
+    if args.daemon.is_some()
+        && let Some(why) = old_members::refusal(answer.as_ref())
+    {
+        return fail(&why);
+    }
+
+    let snapshot = answer.ok();
     if let Some(snapshot) = &snapshot
         && let Some(warning) = stored::wait_for_settings(snapshot, &options.state_dir)
     {
