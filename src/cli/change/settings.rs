@@ -253,7 +253,7 @@ fn render_history(all: &[SettingsVersion], output: Output) -> String {
         .into_iter()
         .chain(all.iter().map(row))
         .collect();
-    let mut text = table::render(&rows, false);
+    let mut text = table::render(&rows);
     for (old, new) in all.iter().zip(&all[1..]).filter(|_| output == Output::Wide) {
         text += &format!(
             "\nfrom version {} to {}:\n{}",

@@ -264,7 +264,7 @@ fn list(tokens: &[TokenSummary], output: print::Output) -> String {
         let cells = [token.id.clone(), token.state.clone(), uses, node, token.role.to_string(), expires];
         rows.push(cells.map(Cell::from).to_vec());
     }
-    table::render(&rows, false)
+    table::render(&rows)
 }
 
 #[cfg(test)]

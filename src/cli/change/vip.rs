@@ -206,7 +206,7 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
         Command::List { output } => {
             ask::print_or_fail(ask::snapshot(socket, None).map(|snapshot| match output {
                 Output::Json => print::json(&snapshot.vips),
-                _ => status::vips(&snapshot, *output == Output::Wide, print::color()),
+                _ => status::vips(&snapshot, *output == Output::Wide),
             }))
         }
         Command::Add {

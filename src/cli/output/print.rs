@@ -37,7 +37,9 @@ impl SnapshotArgs {
         let clear = if io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         loop {
             let result = render().unwrap_or_else(|error| format!("{error}\n"));
-            text(&format!("{clear}{result}"));
+            // A terminal without colors is cleared too.
+            write(io::stdout(), clear);
+            text(&result);
             std::thread::sleep(Duration::from_secs(seconds.get().into()));
         }
     }
@@ -69,9 +71,13 @@ pub fn json_line(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain structures become JSON") + "\n"
 }
 
-/// Prints to standard output. A reader that closes it early, such as `head`, causes no error message.
+/// Prints to standard output, with colors only in a terminal, and not if `NO_COLOR` is set. A reader that closes the output
+/// early, such as `head`, causes no error message.
 pub fn text(text: &str) {
-    let mut out = io::stdout().lock();
+    write(anstream::stdout().lock(), text);
+}
+
+fn write(mut out: impl Write, text: &str) {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(cause) if cause.kind() != ErrorKind::BrokenPipe => {
             error(&format!("cannot write to standard output: {cause}"));
@@ -89,11 +95,4 @@ pub fn error(text: &str) {
 /// Prints a line to standard error without the program's name, for programs that parse it.
 pub fn plain_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
-}
-
-/// Whether standard output gets colors: only in a terminal, and not if `NO_COLOR` is set (<https://no-color.org>).
-pub fn color() -> bool {
-    let is_refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    let is_dumb = std::env::var_os("TERM").is_some_and(|value| value == "dumb");
-    !is_refused && !is_dumb && io::stdout().is_terminal()
 }

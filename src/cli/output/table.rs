@@ -34,7 +34,7 @@ impl<T: AsRef<str>> From<T> for Cell {
     }
 }
 
-pub fn render(rows: &[Vec<Cell>], color: bool) -> String {
+pub fn render(rows: &[Vec<Cell>]) -> String {
     let width = |cell: &Cell| cell.text.chars().count();
     let mut widths = Vec::new();
     for row in rows {
@@ -46,7 +46,7 @@ pub fn render(rows: &[Vec<Cell>], color: bool) -> String {
     let mut out = String::new();
     for row in rows {
         for (column, cell) in row.iter().enumerate() {
-            out += &paint(&cell.text, cell.tone, color);
+            out += &paint(&cell.text, cell.tone);
             let last = column + 1 == row.len();
             out += &" ".repeat(if last { 0 } else { widths[column] - width(cell) + 2 });
         }
@@ -56,14 +56,20 @@ pub fn render(rows: &[Vec<Cell>], color: bool) -> String {
     out
 }
 
-pub fn paint(text: &str, tone: Tone, color: bool) -> String {
+/// Colors a text. [`print::text`](super::print::text) removes the color where it is not wanted.
+pub fn paint(text: &str, tone: Tone) -> String {
     let code = match tone {
         Tone::Good => 32,
         Tone::Warn => 33,
         Tone::Bad => 31,
-        Tone::Plain => 0,
+        Tone::Plain => return text.to_owned(),
     };
-    if color && code != 0 { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
+    format!("\x1b[{code}m{text}\x1b[0m")
+}
+
+/// Removes the colors from a text.
+pub fn plain(text: &str) -> String {
+    anstream::adapter::strip_str(text).to_string()
 }
 
 /// Replaces control characters by spaces. Some texts come from other nodes, and must not control the terminal.
@@ -78,18 +84,18 @@ mod tests {
     #[test]
     fn columns_are_as_wide_as_their_widest_cell() {
         let rows = [vec!["A".into(), "LONG".into(), "C".into()], vec!["été".into(), "".into(), "d".into()]];
-        assert_eq!(render(&rows, true), "A    LONG  C\nété  -     d\n");
+        assert_eq!(render(&rows), "A    LONG  C\nété  -     d\n");
     }
 
     #[test]
     fn colors_do_not_change_the_width() {
         let rows = [vec![Cell::new("ok", Tone::Good), "x".into()], vec!["four".into(), "y".into()]];
-        assert_eq!(render(&rows, true), "\x1b[32mok\x1b[0m    x\nfour  y\n");
-        assert_eq!(render(&rows, false), "ok    x\nfour  y\n");
+        assert_eq!(render(&rows), "\x1b[32mok\x1b[0m    x\nfour  y\n");
+        assert_eq!(plain(&render(&rows)), "ok    x\nfour  y\n");
     }
 
     #[test]
     fn no_text_can_control_the_terminal() {
-        assert_eq!(render(&[vec!["a\x1b[2Jb\nc\u{9b}d".into()]], true), "a [2Jb c d\n");
+        assert_eq!(render(&[vec!["a\x1b[2Jb\nc\u{9b}d".into()]]), "a [2Jb c d\n");
     }
 }

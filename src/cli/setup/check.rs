@@ -238,7 +238,7 @@ fn run_checks(config: Config) -> u8 {
     let longest = config.checks.iter().map(|check| check.timeout).max().unwrap_or_default();
     let results = runtime.block_on(checks::once(&config, longest + PREPARATION_TIME));
     let lacks_role = |first: &First| has_failed(first) && config.is_role(&first.check);
-    print::text(&render(&results, lacks_role, print::color()));
+    print::text(&render(&results, lacks_role));
     // Does not wait for a thread that hangs in a check.
     runtime.shutdown_background();
     if results.iter().any(|first| has_failed(first) && !lacks_role(first)) { CHECK_FAILED } else { 0 }
@@ -249,10 +249,10 @@ fn has_failed(first: &First) -> bool {
 }
 
 /// `lacks_role`: the result only says that this node does not have a role, as on a replica.
-fn render(results: &[First], lacks_role: impl Fn(&First) -> bool, color: bool) -> String {
+fn render(results: &[First], lacks_role: impl Fn(&First) -> bool) -> String {
     let mut rows = vec![HEADER.iter().map(Cell::from).collect()];
     rows.extend(results.iter().map(|first| row(first, lacks_role(first))));
-    table::render(&rows, color)
+    table::render(&rows)
 }
 
 fn row(first: &First, lacks_role: bool) -> Vec<Cell> {
@@ -286,6 +286,7 @@ const _: () = assert!(CHECK_FAILED != FAILED, "scripts must be able to distingui
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::table::plain;
 
     #[test]
     fn each_result_has_a_line() {
@@ -295,7 +296,7 @@ mod tests {
             outcome,
             took: Duration::from_millis(ms),
         };
-        let text = render(
+        let text = plain(&render(
             &[
                 first("process", Some(Outcome::Pass), 31),
                 first("http", Some(Outcome::Saturated("worker 7 is full".into())), 33),
@@ -307,8 +308,7 @@ mod tests {
                 },
             ],
             |first| first.check == "primary",
-            false,
-        );
+        ));
         assert_eq!(
             text,
             "\

@@ -190,7 +190,7 @@ fn survey(args: &Args, config: Result<Config, ConfigError>) -> u8 {
     }
     match listen(&names, Duration::from_secs(args.seconds)) {
         Ok(links) => {
-            let (text, has_problems) = report(&links, routers, args.seconds, print::color());
+            let (text, has_problems) = report(&links, routers, args.seconds);
             print::text(&text);
             if has_problems { PROBLEMS_FOUND } else { OK }
         }
@@ -210,21 +210,20 @@ fn listen<'a>(names: &BTreeSet<&'a str>, span: Duration) -> Result<Vec<(&'a str,
 }
 
 /// Returns the text to print, and whether it has warnings.
-fn report(links: &[(&str, Vec<Found>)], routers: &[Vrrp], seconds: u64, color: bool) -> (String, bool) {
+fn report(links: &[(&str, Vec<Found>)], routers: &[Vrrp], seconds: u64) -> (String, bool) {
     let (mut text, mut has_warnings) = (String::new(), false);
     for (name, found) in links {
         let own: Vec<Vrrp> =
             routers.iter().filter(|r| r.vip.interface.as_deref() == Some(name)).cloned().collect();
         text += &match found.as_slice() {
             [] => format!("{name}: no VRRP adverts received within {seconds} s\n"),
-            found => format!("{name}:\n{}", render(found, color)),
+            found => format!("{name}:\n{}", render(found)),
         };
         let warnings: Vec<String> =
             misconfigurations(found, &own).into_iter().chain(several_masters(found)).collect();
         has_warnings |= !warnings.is_empty();
         for warning in warnings {
-            text +=
-                &format!("{} {}\n", table::paint("warning:", Tone::Warn, color), table::printable(&warning));
+            text += &format!("{} {}\n", table::paint("warning:", Tone::Warn), table::printable(&warning));
         }
         if let Some(vrid) = free_vrid(found, &own) {
             text += &format!(
@@ -236,7 +235,7 @@ fn report(links: &[(&str, Vec<Found>)], routers: &[Vrrp], seconds: u64, color: b
     (text, has_warnings)
 }
 
-fn render(found: &[Found], color: bool) -> String {
+fn render(found: &[Found]) -> String {
     let mut rows = vec![HEADER.iter().map(Cell::from).collect()];
     rows.extend(found.iter().map(|Found { repr, packet }| -> Vec<Cell> {
         let (version, auth) = match repr.version {
@@ -260,7 +259,7 @@ fn render(found: &[Found], color: bool) -> String {
             addresses.join(",").into(),
         ]
     }));
-    table::render(&rows, color)
+    table::render(&rows)
 }
 
 /// Compares the received adverts with the virtual routers of this host.

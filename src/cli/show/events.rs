@@ -129,11 +129,9 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
     let width = reader.last.keys().flatten().map(String::len).max().unwrap_or_default();
     let line = |one: &NodeEvent| match args.output {
         Output::Json => print::json_line(one),
-        _ => render(
-            &one.event,
-            &one.node.as_ref().map(|node| format!("{node:width$}  ")).unwrap_or_default(),
-            print::color(),
-        ),
+        _ => {
+            render(&one.event, &one.node.as_ref().map(|node| format!("{node:width$}  ")).unwrap_or_default())
+        }
     };
     print::text(&events[events.len().saturating_sub(lines)..].iter().map(line).collect::<String>());
     missing.iter().for_each(|text| print::error(text));
@@ -150,14 +148,15 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
 }
 
 /// `node`: the column with the node's name, if there is one.
-fn render(event: &LoggedEvent, node: &str, color: bool) -> String {
+fn render(event: &LoggedEvent, node: &str) -> String {
     let tone = if event.warning { Tone::Warn } else { Tone::Plain };
-    format!("{}  {node}{}\n", human::time(event.unix_ms), paint(&printable(&event.text), tone, color))
+    format!("{}  {node}{}\n", human::time(event.unix_ms), paint(&printable(&event.text), tone))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::table::plain;
 
     #[test]
     fn a_line_has_the_time_and_the_text() {
@@ -168,6 +167,6 @@ mod tests {
             text: "lb3 has failed".into(),
             kind: None,
         };
-        assert_eq!(render(&event, "", false), "2026-12-01T15:46:40.123Z  lb3 has failed\n");
+        assert_eq!(plain(&render(&event, "")), "2026-12-01T15:46:40.123Z  lb3 has failed\n");
     }
 }

@@ -47,7 +47,7 @@ pub fn run(args: &Args, socket: &Path) -> u8 {
     };
     print::text(&match args.output {
         Output::Json => json(vip, &snapshot.members),
-        _ => render(&with_ranking(vip, socket, ANSWER_TIMEOUT), &snapshot, print::color()),
+        _ => render(&with_ranking(vip, socket, ANSWER_TIMEOUT), &snapshot),
     });
     0
 }
@@ -99,7 +99,7 @@ fn could_own(member: &Member) -> bool {
     member.role == Role::Member && matches!(member.state, MemberState::Alive | MemberState::Suspect)
 }
 
-pub(in crate::cli) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> String {
+pub(in crate::cli) fn render(vip: &Vip, snapshot: &Snapshot) -> String {
     let members = &snapshot.members;
     let owner = vip.owner.as_deref().map_or("no known owner".into(), |owner| format!("owned by {owner}"));
     let mut text = format!("{}: {owner}: {}\n", vip.name, table::printable(&vip.reason));
@@ -128,11 +128,11 @@ pub(in crate::cli) fn render(vip: &Vip, snapshot: &Snapshot, color: bool) -> Str
         };
         rows.push(row(&marked(&member.name, member.is_self), "= priority", "out", None, reason));
     }
-    text + &table::render(&rows, color) + &ranking(&vip.ranking, color)
+    text + &table::render(&rows) + &ranking(&vip.ranking)
 }
 
 /// The table of the candidates, after an empty line. Empty if there are none.
-fn ranking(ranks: &[Rank], color: bool) -> String {
+fn ranking(ranks: &[Rank]) -> String {
     if ranks.is_empty() {
         return String::new();
     }
@@ -159,7 +159,7 @@ fn ranking(ranks: &[Rank], color: bool) -> String {
         rows.push(vec![number.to_string().into(), rank.node.as_str().into(), service, why]);
         before = &rank.node;
     }
-    format!("\n{}", table::render(&rows, color))
+    format!("\n{}", table::render(&rows))
 }
 
 /// Why a VIP with an owner has no next one.
@@ -283,6 +283,7 @@ fn row(node: &str, source: &str, value: &str, health: Option<Health>, reason: &s
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::table::plain;
     use crate::cli::sample;
 
     fn state(name: &str, health: Health, priority_change: Option<i16>, reason: &str) -> CheckState {
@@ -302,7 +303,7 @@ mod tests {
         lb2.priority = None;
         lb3.checks = vec![state("bonus", Health::Ok, Some(200), "")];
         lb3.priority = Some(254);
-        let text = render(&snapshot.vips[0], &snapshot, false);
+        let text = plain(&render(&snapshot.vips[0], &snapshot));
         assert_eq!(
             text,
             "\
@@ -327,7 +328,7 @@ lb3    base priority  100
     fn only_what_counts_for_the_vip_is_shown() {
         let snapshot = sample::own_checks();
         let shown = |at: usize| {
-            render(&snapshot.vips[at], &snapshot, false).splitn(3, '\n').last().unwrap().to_owned()
+            plain(&render(&snapshot.vips[at], &snapshot)).splitn(3, '\n').last().unwrap().to_owned()
         };
         assert_eq!(
             shown(0),
@@ -395,7 +396,7 @@ lb3    base priority  100
         let shown = |second: &Rank| {
             let mut snapshot = sample::three_nodes();
             snapshot.vips[0].ranking = [first.clone(), second.clone()].into();
-            render(&snapshot.vips[0], &snapshot, false)
+            plain(&render(&snapshot.vips[0], &snapshot))
         };
 
         assert!(shown(&second).contains("next owner: lb2, if lb1 fails or goes into standby\n"));

@@ -147,7 +147,7 @@ pub(super) fn render<'a>(
             Entry::Outage(outage) => outage_row(outage, wide, zone),
         });
     }
-    table::render(&rows, false)
+    table::render(&rows)
 }
 
 fn move_row(change: &OwnerChange, wide: bool, zone: &TimeZone) -> Vec<Cell> {

@@ -80,10 +80,7 @@ fn ask(args: &Args, socket: &Path) -> Result<Snapshot, ControlError> {
 fn formatted(snapshot: &Snapshot, output: Output) -> String {
     match output {
         Output::Json => json(snapshot),
-        output => {
-            status::headline(&snapshot.summary(), print::color())
-                + &render(snapshot, output == Output::Wide, print::color())
-        }
+        output => status::headline(&snapshot.summary()) + &render(snapshot, output == Output::Wide),
     }
 }
 
@@ -101,7 +98,7 @@ pub fn json(snapshot: &Snapshot) -> String {
     print::snapshot_json(snapshot, Members { members })
 }
 
-pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
+pub fn render(snapshot: &Snapshot, wide: bool) -> String {
     let any_differs = snapshot.members.iter().any(|member| member.config_differs);
     let more = match (wide, any_differs) {
         (true, _) => WIDE_HEADER.as_slice(),
@@ -115,7 +112,7 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
     }
     let mut rows = vec![header];
     rows.extend(snapshot.members.iter().map(|member| row(member, roles, more)));
-    table::render(&rows, color)
+    table::render(&rows)
 }
 
 /// `roles`: the checks that are roles of VIPs. `more`: the header of the additional columns.
@@ -237,13 +234,14 @@ fn priority(member: &Member) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::table::plain;
     use crate::cli::sample;
 
     #[test]
     fn three_healthy_nodes() {
         let snapshot = sample::three_nodes();
         assert_eq!(
-            render(&snapshot, false, false),
+            plain(&render(&snapshot, false)),
             "\
 NODE   ADDRESS         STATE  CHECKS  PRIO  VIPS  SEEN  RTT    VERSION
 lb1 *  10.0.0.11:7946  alive  ok      150   1     -     -      0.1.0
@@ -257,7 +255,7 @@ lb3    10.0.0.13:7946  alive  ok      100   0     0.1s  0.4ms  0.1.0
     #[test]
     fn one_failed_node_stays_listed() {
         assert_eq!(
-            render(&sample::lb3_failed(), false, false),
+            plain(&render(&sample::lb3_failed(), false)),
             "\
 NODE   ADDRESS         STATE   CHECKS  PRIO  VIPS  SEEN  RTT    VERSION
 lb1 *  10.0.0.11:7946  alive   ok      150   1     -     -      0.1.0
@@ -269,7 +267,7 @@ lb3    10.0.0.13:7946  failed  -       100   0     41s   -      0.1.0
 
     #[test]
     fn the_wide_table_shows_all_kinds_of_members_and_reasons_on_one_line() {
-        assert_eq!(render(&sample::all_kinds_of_members(), true, false), "\
+        assert_eq!(plain(&render(&sample::all_kinds_of_members(), true)), "\
 NODE   ADDRESS         STATE    CHECKS   PRIO     VIPS  SEEN  RTT    VERSION  ID        ROLE     VOTER  INCARNATION  CONFIG   REASON
 lb1 *  10.0.0.11:7946  alive    ok       100      1     -     -      0.1.0    01010101  member   yes    a1a1a1a1     same     -
 lb2    10.0.0.12:7946  alive    failed   90/100   0     0.1s  0.4ms  0.1.0    02020202  member   yes    a2a2a2a2     same     slow: no answer within 1s
@@ -285,7 +283,7 @@ lb8    10.0.0.18:7946  joining  -        -        0     -     -      -        08
     #[test]
     fn failed_check_is_named_and_a_missing_role_is_no_failure() {
         assert_eq!(
-            render(&sample::own_checks(), false, false),
+            plain(&render(&sample::own_checks(), false)),
             "\
 NODE   ADDRESS         STATE  CHECKS            ROLES    PRIO     VIPS  SEEN  RTT    VERSION
 lb1 *  10.0.0.11:7946  alive  ok                -        150      1     -     -      0.1.0
@@ -299,7 +297,7 @@ lb3    10.0.0.13:7946  alive  ok                -        100      0     0.1s  0.
     fn very_long_names_widen_their_column() {
         let mut snapshot = sample::two_nodes();
         snapshot.members[1].name = "n".repeat(63);
-        assert_eq!(render(&snapshot, false, false), "\
+        assert_eq!(plain(&render(&snapshot, false)), "\
 NODE                                                             ADDRESS         STATE  CHECKS  PRIO  VIPS  SEEN  RTT    VERSION
 lb1 *                                                            10.0.0.11:7946  alive  ok      150   1     -     -      0.1.0
 nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn  10.0.0.12:7946  alive  ok      100   0     0.1s  0.4ms  0.1.0
@@ -308,7 +306,7 @@ nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn  10.0.0.12:7946 
 
     #[test]
     fn states_and_health_can_have_colors() {
-        let lines = render(&sample::lb3_failed(), false, true);
+        let lines = render(&sample::lb3_failed(), false);
         assert!(lines.contains("\x1b[31mfailed\x1b[0m  -"), "{lines}");
         assert!(lines.contains("\x1b[32malive\x1b[0m   \x1b[32mok\x1b[0m"), "{lines}");
     }
@@ -317,7 +315,7 @@ nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn  10.0.0.12:7946 
     fn no_member_in_the_requested_state() {
         let mut snapshot = sample::three_nodes();
         snapshot.members.clear();
-        assert_eq!(render(&snapshot, false, false).lines().count(), 1);
+        assert_eq!(plain(&render(&snapshot, false)).lines().count(), 1);
         assert_eq!(exit_code(&snapshot), NO_MATCH);
     }
 }

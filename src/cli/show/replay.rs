@@ -255,8 +255,7 @@ impl Printer<'_> {
         let (inputs, time) = (self.inputs, self.names.time(self.replay.now()));
         let end = self.replay.end().map(|end| format!("the journal ends early: {end}\n")).unwrap_or_default();
         let name = printable(&snapshot.node);
-        format!("\n{name}: {inputs} inputs in {time} ms, {result}\n{end}")
-            + &status::render(&snapshot, true, print::color())
+        format!("\n{name}: {inputs} inputs in {time} ms, {result}\n{end}") + &status::render(&snapshot, true)
     }
 
     /// Prints what went wrong, if anything, and returns the exit code.

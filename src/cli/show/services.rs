@@ -31,7 +31,7 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
     let ask = || {
         control::snapshot(socket, ANSWER_TIMEOUT).map(|snapshot| match args.snapshot.output {
             Output::Json => json(&snapshot),
-            Output::Table | Output::Wide => render(&snapshot.services, print::color()),
+            Output::Table | Output::Wide => render(&snapshot.services),
         })
     };
     args.snapshot.watch(ask);
@@ -47,7 +47,7 @@ pub fn json(snapshot: &Snapshot) -> String {
     print::snapshot_json(snapshot, Services { services })
 }
 
-fn render(services: &[ServiceState], color: bool) -> String {
+fn render(services: &[ServiceState]) -> String {
     if services.is_empty() {
         return "this node has no services: add `balance` to a [[vip]], or a [[service]]\n".into();
     }
@@ -56,11 +56,11 @@ fn render(services: &[ServiceState], color: bool) -> String {
         text += &format!("{address}, scheduler {scheduler}\n");
         if !error.is_empty() || !has_quorum {
             let problem = if error.is_empty() { "too few servers are healthy" } else { error };
-            text += &(table::paint(problem, Tone::Bad, color) + "\n");
+            text += &(table::paint(problem, Tone::Bad) + "\n");
         }
         let rows: Vec<_> =
             [HEADER.map(Cell::from).into()].into_iter().chain(servers.iter().map(row)).collect();
-        text + &table::render(&rows, color)
+        text + &table::render(&rows)
     };
     services.iter().map(one).collect::<Vec<_>>().join("\n")
 }
@@ -85,10 +85,11 @@ fn row(server: &ServerState) -> Vec<Cell> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::table::plain;
 
     #[test]
     fn documentation_shows_the_real_output() {
-        let text = render(&crate::cli::sample::lb3_failed().services, false);
+        let text = plain(&render(&crate::cli::sample::lb3_failed().services));
         let indented: String = text.lines().map(|line| format!("    {line}\n")).collect();
         assert!(include_str!("../../../docs/reference/balancing.md").contains(&indented), "{text}");
     }

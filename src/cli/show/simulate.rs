@@ -38,7 +38,7 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
     };
     print::text(&match args.output {
         Output::Json => print::json(&forecast),
-        _ => render(&args.down, &forecast, print::color()),
+        _ => render(&args.down, &forecast),
     });
     warn_of_missing_ports(socket);
     if forecast.vips.iter().any(|vip| vip.new_owner.is_none()) { UNOWNED } else { 0 }
@@ -95,7 +95,7 @@ pub(in crate::cli) fn outage(name: &str, forecast: &Forecast) -> Option<String> 
     ))
 }
 
-fn render(down: &[String], forecast: &Forecast, color: bool) -> String {
+fn render(down: &[String], forecast: &Forecast) -> String {
     let Forecast { voters, needed, vips, safe_to_stop } = forecast;
     if vips.is_empty() {
         return "no forecast: there is no VIP, and VRRP does not show backups outside the cluster\n".into();
@@ -118,13 +118,14 @@ fn render(down: &[String], forecast: &Forecast, color: bool) -> String {
         ]
     }));
     format!("nodes down: {down}; voters left: {voters}, needed: {needed}{result}\n")
-        + &table::render(&rows, color)
+        + &table::render(&rows)
         + note
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::table::plain;
     use haclusterd_proto::control::VipForecast;
 
     #[test]
@@ -141,11 +142,11 @@ mod tests {
             vips: vec![vip(new_owner)],
         };
         assert_eq!(
-            render(&["lb1".into()], &forecast(2, Some("lb2")), false),
+            plain(&render(&["lb1".into()], &forecast(2, Some("lb2")))),
             "nodes down: lb1; voters left: 2, needed: 2\nVIP  NOW  THEN\nweb  lb1  lb2\n"
         );
         assert_eq!(
-            render(&["lb1".into(), "lb2".into()], &forecast(1, None), false),
+            plain(&render(&["lb1".into(), "lb2".into()], &forecast(1, None))),
             "nodes down: lb1, lb2; voters left: 1, needed: 2 (too few, so no VIP has an owner)\n\
              VIP  NOW  THEN\nweb  lb1  none\n"
         );

@@ -122,7 +122,7 @@ fn is_ready(snapshot: &Snapshot) -> bool {
 fn formatted(snapshot: &Snapshot, output: Output) -> String {
     match output {
         Output::Json => json(snapshot),
-        output => render(snapshot, output == Output::Wide, print::color()),
+        output => render(snapshot, output == Output::Wide),
     }
 }
 
@@ -154,18 +154,17 @@ pub fn json(snapshot: &Snapshot) -> String {
     print::snapshot_json(snapshot, Status { cluster, vips, warnings, events, counters })
 }
 
-pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
+pub fn render(snapshot: &Snapshot, wide: bool) -> String {
     let health = snapshot.summary();
-    let mut out = headline(&health, color) + &problems(&health, wide) + "\n";
+    let mut out = headline(&health) + &problems(&health, wide) + "\n";
     if wide {
-        out += &summary(snapshot, color);
+        out += &summary(snapshot);
     } else if health.state != State::Ok {
         // Released Ansible roles search for these words.
-        out += &format!("{}\n", voters(&snapshot.cluster, color));
+        out += &format!("{}\n", voters(&snapshot.cluster));
     }
     out += &releases(snapshot, wide);
-    out +=
-        &if wide || snapshot.vips.is_empty() { vips(snapshot, true, color) } else { owners(snapshot, color) };
+    out += &if wide || snapshot.vips.is_empty() { vips(snapshot, true) } else { owners(snapshot) };
     if health.state != State::Down {
         out.extend(survival::lines(snapshot).iter().map(|line| printable(line) + "\n"));
     }
@@ -191,7 +190,7 @@ pub fn render(snapshot: &Snapshot, wide: bool, color: bool) -> String {
         .collect();
     if wide && !events.is_empty() {
         out += "events:\n";
-        out += &table::render(&events, color);
+        out += &table::render(&events);
     }
     out
 }
@@ -205,8 +204,8 @@ pub(in crate::cli) fn tone(state: State) -> Tone {
 }
 
 /// The first line of `status` and `members`.
-pub(in crate::cli) fn headline(health: &Summary, color: bool) -> String {
-    format!("{}  {}\n", paint(&health.word(), tone(health.state), color), printable(&health.text))
+pub(in crate::cli) fn headline(health: &Summary) -> String {
+    format!("{}  {}\n", paint(&health.word(), tone(health.state)), printable(&health.text))
 }
 
 /// What is broken, since when, and how to fix it.
@@ -251,15 +250,15 @@ pub fn describe_finishing(finishing: &Finishing) -> String {
     format!("{} is finishing {connections}", finishing.node)
 }
 
-fn summary(snapshot: &Snapshot, color: bool) -> String {
+fn summary(snapshot: &Snapshot) -> String {
     let cluster = &snapshot.cluster;
     let total = snapshot.members.iter().filter(|member| member.state != MemberState::Left).count();
     let alive = cluster.members_alive;
     let members = format!("members {alive}/{total} alive");
-    let members = paint(&members, if alive < total { Tone::Warn } else { Tone::Plain }, color);
+    let members = paint(&members, if alive < total { Tone::Warn } else { Tone::Plain });
     let id = &cluster.id;
     let protection = printable(&cluster.protection);
-    format!("cluster {id}  {members}  {}  mode {}: {protection}\n", voters(cluster, color), cluster.mode)
+    format!("cluster {id}  {members}  {}  mode {}: {protection}\n", voters(cluster), cluster.mode)
 }
 
 /// The members' releases, if they differ. `wide`: always, and with the cluster's level, which limits a rollback.
@@ -285,7 +284,7 @@ pub(in crate::cli) fn voters_needed(cluster: &Cluster) -> usize {
     if cluster.mode == Mode::TwoNode { 1 } else { cluster.quorum }
 }
 
-fn voters(cluster: &Cluster, color: bool) -> String {
+fn voters(cluster: &Cluster) -> String {
     let (contact, voters, need) = (cluster.voters_in_contact, cluster.voters.len(), voters_needed(cluster));
     if cluster.mode == Mode::Joining {
         return "voters not known yet".into();
@@ -295,11 +294,11 @@ fn voters(cluster: &Cluster, color: bool) -> String {
         () if contact < voters => Tone::Warn,
         () => Tone::Plain,
     };
-    paint(&format!("voters {contact}/{voters} in contact (need {need})"), tone, color)
+    paint(&format!("voters {contact}/{voters} in contact (need {need})"), tone)
 }
 
 /// The short table of the VIPs. It has their addresses unless these are their names.
-fn owners(snapshot: &Snapshot, color: bool) -> String {
+fn owners(snapshot: &Snapshot) -> String {
     let has_name =
         |vip: &Vip| vip.addresses.first().and_then(|first| first.split('/').next()) != Some(&vip.name);
     let health = snapshot.summary();
@@ -311,10 +310,10 @@ fn owners(snapshot: &Snapshot, color: bool) -> String {
     let shorten = |row: Vec<Cell>| {
         row.into_iter().zip(HEADER).filter(|(_, header)| is_shown(header)).map(|(cell, _)| cell).collect()
     };
-    table::render(&rows.map(shorten).collect::<Vec<_>>(), color)
+    table::render(&rows.map(shorten).collect::<Vec<_>>())
 }
 
-pub(in crate::cli) fn vips(snapshot: &Snapshot, wide: bool, color: bool) -> String {
+pub(in crate::cli) fn vips(snapshot: &Snapshot, wide: bool) -> String {
     if snapshot.vips.is_empty() {
         return "no VIP is configured on this node\n".into();
     }
@@ -325,7 +324,7 @@ pub(in crate::cli) fn vips(snapshot: &Snapshot, wide: bool, color: bool) -> Stri
     let mut rows = vec![header.map(Cell::from).collect()];
     let health = snapshot.summary();
     rows.extend(snapshot.vips.iter().map(|vip| row(vip, &health, wide, &keys)));
-    table::render(&rows, color)
+    table::render(&rows)
 }
 
 /// The names with commas. `None`: there are none.
@@ -372,6 +371,7 @@ fn addresses(vip: &Vip, all: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cli::output::table::plain;
     use crate::cli::sample;
 
     const OK: u8 = 0;
@@ -380,17 +380,17 @@ mod tests {
 
     /// The output after the summary.
     fn details(snapshot: &Snapshot, wide: bool) -> String {
-        render(snapshot, wide, false).split_once("\n\n").unwrap().1.into()
+        plain(&render(snapshot, wide)).split_once("\n\n").unwrap().1.into()
     }
 
     #[test]
     fn health_comes_first_and_then_what_to_do() {
         assert!(
-            render(&sample::three_nodes(), false, false)
+            plain(&render(&sample::three_nodes(), false))
                 .starts_with("OK  1 of 1 VIPs served, 3 of 3 nodes alive\n\n")
         );
         assert_eq!(
-            render(&sample::lb3_failed(), false, false).split_once("\n\n").unwrap().0,
+            plain(&render(&sample::lb3_failed(), false)).split_once("\n\n").unwrap().0,
             "\
 DEGRADED  1 of 1 VIPs served, 2 of 3 nodes alive
   for 41s: lb3 has failed: no adverts are received from it
@@ -420,7 +420,7 @@ DEGRADED  1 of 1 VIPs served, 2 of 3 nodes alive
         snapshot.members[0].priority = None;
         assert_eq!(exit_code(&snapshot), DOWN);
         assert!(details(&snapshot, false).contains("web  lb1 *  down "));
-        assert!(vips(&snapshot, false, true).contains("\x1b[31mdown"));
+        assert!(vips(&snapshot, false).contains("\x1b[31mdown"));
     }
 
     #[test]
@@ -482,7 +482,7 @@ VIP               OWNER  STATE     ADDRESSES         SINCE  NEXT
         );
         assert_eq!(exit_code(&snapshot), DOWN);
         let warning = "conflict: 02:00:00:00:00:99, outside the cluster, answers for 10.0.0.100";
-        assert!(render(&snapshot, false, false).contains(warning));
+        assert!(plain(&render(&snapshot, false)).contains(warning));
     }
 
     #[test]
@@ -490,7 +490,7 @@ VIP               OWNER  STATE     ADDRESSES         SINCE  NEXT
         let mut snapshot = sample::own_checks();
         // Without a degree, the failure on lb2 would count for db, as in the first releases.
         snapshot.members[1].failure = Some(haclusterd_proto::control::Degree::Down);
-        assert_eq!(vips(&snapshot, false, false), "\
+        assert_eq!(plain(&vips(&snapshot, false)), "\
 VIP  OWNER  STATE   ADDRESSES         IF    SINCE  LEASE  NEXT  CHECKS   ROLE     PREFER   ONLY     WHY
 web  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   lb2   nginx    -        -        -        priority 150 > 100
 api  lb1 *  active  10.0.0.100/24 +1  eth0  4d2h   0.4s   -     haproxy  -        lb2,lb1  lb1,lb2  priority 150 > 100
@@ -532,7 +532,7 @@ events:
   30s   something happened
   35s   something happened
 ");
-        assert_eq!(render(&snapshot, false, false).matches("happened").count(), 0);
+        assert_eq!(plain(&render(&snapshot, false)).matches("happened").count(), 0);
     }
 
     #[test]
@@ -552,14 +552,14 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
         let mut cluster = sample::three_nodes().cluster;
         cluster.voters.pop();
         cluster.voters_in_contact = 1;
-        assert_eq!(voters(&cluster, false), "voters 1/2 in contact (need 2)");
+        assert_eq!(plain(&voters(&cluster)), "voters 1/2 in contact (need 2)");
         cluster.mode = Mode::TwoNode;
-        assert_eq!(voters(&cluster, false), "voters 1/2 in contact (need 1)");
+        assert_eq!(plain(&voters(&cluster)), "voters 1/2 in contact (need 1)");
     }
 
     #[test]
     fn states_can_have_colors() {
-        let lines = render(&sample::conflict(), false, true);
+        let lines = render(&sample::conflict(), false);
         assert!(
             lines.contains("\x1b[31mconflict\x1b[0m") && lines.contains("\x1b[31mDOWN\x1b[0m"),
             "{lines}"

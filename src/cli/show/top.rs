@@ -2,7 +2,7 @@
 
 use super::{explain, history, members, simulate, status};
 use crate::cli::output::human;
-use crate::cli::output::table::{Tone, printable};
+use crate::cli::output::table::{Tone, plain, printable};
 use crate::cli::{ask, fail};
 use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot};
@@ -204,14 +204,14 @@ impl View {
             frame,
             vips,
             "VIPs",
-            &status::vips(snapshot, false, false),
+            &plain(&status::vips(snapshot, false)),
             (self.vip, self.mode == Mode::Vips),
         );
         draw_table(
             frame,
             nodes,
             "Nodes",
-            &members::render(snapshot, false, false),
+            &plain(&members::render(snapshot, false)),
             (self.node, self.mode != Mode::Vips),
         );
         self.draw_details(frame, details);
@@ -224,7 +224,7 @@ impl View {
             |title, text: String| Paragraph::new(text).wrap(Wrap { trim: false }).block(section(title));
         if let Some(vip) = snapshot.vips.get(self.vip).filter(|_| self.details == Details::Explanation) {
             return frame
-                .render_widget(paragraph("Explanation", explain::render(vip, snapshot, false)), area);
+                .render_widget(paragraph("Explanation", plain(&explain::render(vip, snapshot))), area);
         }
         let room = if self.details == Details::History { area.height } else { area.height / 2 };
         let entries = history::entries(&self.moves, &self.outages);
@@ -257,7 +257,7 @@ impl View {
             Tone::Warn => Color::Yellow,
             Tone::Good | Tone::Plain => Color::Green,
         };
-        let mut text = Text::from(status::headline(&health, false) + &status::problems(&health, false));
+        let mut text = Text::from(plain(&status::headline(&health)) + &status::problems(&health, false));
         text.lines[0].style = Style::new().fg(color).bold();
         text
     }
