@@ -8,4 +8,3 @@
 
 pub(crate) mod last_run;
 pub(crate) mod old_names;
-pub(crate) mod old_settings;

@@ -4,7 +4,6 @@ use super::core::engine_config::engine_config;
 use super::error::DaemonError;
 use super::options::Options;
 use super::settings::{Checker, Edited, Reader, SettingsChange, Trial};
-use crate::compat::old_settings;
 use crate::config::edit::Shared;
 use crate::config::{self, Config, ConfigError, Node, Source};
 use crate::engine::restart::SavedState;
@@ -95,7 +94,7 @@ impl Configured {
         let applied = match known {
             Some(known) if known.shared == Shared::extract(&file) => known.after(&file),
             Some(known) => known,
-            None => old_settings::as_found(&file, used_before),
+            None => state::inherited::as_found(&file, used_before),
         };
         let mut reader = Reader::new(source.clone(), &applied);
         reader.copies = state::copies::load(state_dir);

@@ -13,7 +13,6 @@ use super::{check, migrate};
 use crate::cli::output::print;
 use crate::cli::output::table::{self, Cell, Tone};
 use crate::cli::{ANSWER_TIMEOUT, Paths, absent, fail};
-use crate::compat::old_names;
 use crate::config::{self, Config, ConfigError, Vrrp};
 use crate::daemon::core::engine_config::router_config;
 use crate::io::api::control;
@@ -166,9 +165,7 @@ fn lost_changes(socket: &Path) -> Vec<String> {
     let answer = control::ask(socket, &Request::Events { after: 0 }, ANSWER_TIMEOUT);
     let Ok(Response::Events(events)) = answer else { return Vec::new() };
     let since = clock::wall().unsigned_abs().saturating_sub(24 * 3600) * 1000;
-    let is_lost = |event: &LoggedEvent| {
-        event.unix_ms >= since && old_names::event_kind(event) == Some(EventKind::LostChange)
-    };
+    let is_lost = |event: &LoggedEvent| event.unix_ms >= since && event.kind == Some(EventKind::LostChange);
     events.into_iter().filter(is_lost).map(|event| event.text).collect()
 }
 

@@ -2,12 +2,12 @@
 
 use super::reader::Reader;
 use super::trial::{SettingsChange, Trial};
-use crate::compat::old_settings;
 use crate::config::edit::Edit;
 use crate::config::settle::{self, Draft, Replacement};
 use crate::config::{Address, Config, ParsedSettings, Vip, key};
 use crate::daemon::cluster::cluster_document::messages::is_short_enough;
 use crate::engine::membership;
+use crate::io::cluster::state::inherited;
 use crate::io::sys::local;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::SettingsRequest;
@@ -68,7 +68,7 @@ impl Checker {
 
         let is_undo = matches!(request, SettingsRequest::Undo { .. });
         if !is_undo {
-            old_settings::refuse_new_programs(before.as_ref(), &after)?;
+            inherited::refuse_new_programs(before.as_ref(), &after)?;
         }
         let (next, new) = self.with_settings(document, &after)?;
         new.refuse_new_sharing(present.as_ref().ok())?;

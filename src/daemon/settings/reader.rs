@@ -1,13 +1,16 @@
 //! Makes a node's configuration from its file, the cluster settings, and what the host has.
 
 use super::trial::SettingsChange;
-use crate::compat::old_settings;
 use crate::config::edit::{Edit, Merged, Shared};
 use crate::config::{self, Config, ConfigError, Copies, ParsedSettings, Source, Vip};
 use crate::io::cluster::state::applied::Applied;
+use crate::io::cluster::state::inherited;
 use crate::io::sys::local;
 use haclusterd_proto::settings::Settings;
 use std::net::IpAddr;
+
+/// Offered to a joining node instead of the shared tables, if it must copy them from the cluster settings.
+const COPY: &str = "# [cluster] and [[vip]] are in the cluster settings.\n";
 
 #[derive(Debug, Clone)]
 pub struct Reader {
@@ -41,7 +44,7 @@ impl Reader {
             former_routers: Vec::new(),
             moved_listen: None,
             copies: Copies::default(),
-            inherited: old_settings::vips_of(&applied.inherited),
+            inherited: inherited::vips_of(&applied.inherited),
         }
     }
 
@@ -74,8 +77,8 @@ impl Reader {
         if settings.is_none() {
             config.former_routers.clone_from(&self.former_routers);
         }
-        old_settings::allow_programs(&mut config, &self.inherited);
-        old_settings::keep_interfaces(&mut config, &self.inherited, file);
+        inherited::allow_programs(&mut config, &self.inherited);
+        inherited::keep_interfaces(&mut config, &self.inherited, file);
         if config.vips.iter().any(Vip::is_placed_by_subnet) {
             config.find_interfaces(&local::networks().unwrap_or_default());
         }
@@ -133,11 +136,7 @@ impl Reader {
         let Some(settings) = settings else { return config.shared_toml() };
         let own = Shared::of_file(file, self.source.path());
         let has_all = own.is_ok_and(|own| !own.is_empty() && own.count() == config.vips.len());
-        if has_all && self.differences(file, &settings.text).is_empty() {
-            old_settings::COPY.into()
-        } else {
-            String::new()
-        }
+        if has_all && self.differences(file, &settings.text).is_empty() { COPY.into() } else { String::new() }
     }
 
     /// A line for each value of the file that is not in force, because the settings have another one.
@@ -145,5 +144,53 @@ impl Reader {
     pub fn differences(&self, file: &str, settings: &str) -> Vec<String> {
         let file = Shared::of_file(file, self.source.path()).ok().filter(|file| !file.is_empty());
         file.and_then(|file| config::edit::differences(&file, settings).ok()).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use inherited::{as_found, refuse_new_programs};
+
+    const FILE: &str = "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";
+
+    fn settings(program: &str) -> Settings {
+        Settings {
+            version: 1,
+            text: format!("[[vip]]\naddresses = ['10.0.0.9']\nnotify_master = ['{program}']\n"),
+        }
+    }
+
+    #[test]
+    fn upgrade_moves_no_vip_to_another_interface() {
+        let file = format!("{FILE}[[vip]]\naddresses = ['10.0.0.9']\n");
+        let with = |keys: &str| Settings { version: 1, text: format!("[[vip]]\n{keys}") };
+        for keys in ["addresses = ['10.0.0.9 dev eth1']", "addresses = ['10.0.0.9']\ninterface = 'eth1'"] {
+            let reader = Reader::new(Source::Toml("h.toml".into()), &as_found(&file, Some(&with(keys))));
+            let interface = |keys: &str| {
+                let vip = &reader.parse(&file, Some(&with(keys))).unwrap().0.vips[0];
+                vip.link_of(&vip.addresses[0]).unwrap().to_owned()
+            };
+            assert_eq!([interface(keys), interface(&keys.replace("eth1", "eth2"))], ["eth0", "eth2"]);
+        }
+    }
+
+    #[test]
+    fn only_programs_from_before_the_upgrade_run() {
+        let (old, new) = (settings("/etc/master.sh"), settings("/bin/sh"));
+        let runs = |applied: &Applied, settings: &Settings| {
+            let (config, _) =
+                Reader::new(Source::Toml("h.toml".into()), applied).parse(FILE, Some(settings)).unwrap();
+            assert_eq!(config.lacks.is_empty(), config.vips[0].notify.master.is_some());
+            config.lacks.is_empty()
+        };
+        let upgraded = as_found(FILE, Some(&old));
+        assert_eq!(
+            [runs(&upgraded, &old), runs(&upgraded, &new), runs(&Applied::default(), &old)],
+            [true, false, false]
+        );
+        let [old, new] = [&old, &new].map(|settings| ParsedSettings::parse(settings).unwrap());
+        assert!(refuse_new_programs(Some(&old), &old).is_ok());
+        assert!(refuse_new_programs(Some(&old), &new).is_err());
     }
 }

@@ -1,14 +1,13 @@
 //! The last versions of the cluster settings, for `haclusterd settings history` and `undo`. The cluster document only has the present one, so
 //! each node stores those that it has seen.
 
-use crate::compat::old_names;
 use crate::daemon::cluster::remote::Remote;
 use crate::daemon::handles::Handles;
 use crate::io::cluster::state::{self, StateError};
 use crate::io::sys::clock;
 use futures::future::join_all;
 use haclusterd_proto::control::{Request, Response, SettingsVersion};
-use haclusterd_proto::document::Document;
+use haclusterd_proto::document::{Change, Document};
 use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -39,10 +38,7 @@ pub(in crate::daemon) fn record(
         change: "as in the configuration files".into(),
         text,
     });
-    let change = document
-        .changes
-        .iter()
-        .rfind(|change| change.is_of_settings() || old_names::changes_settings(change));
+    let change = document.changes.iter().rfind(|change| changes_settings(change));
     let (by, change) = change.map(|change| (change.by.clone(), change.text.clone())).unwrap_or_default();
     let new = SettingsVersion { version, unix_ms: Some(clock::wall_ms()), by, change, text };
     history.extend(first.into_iter().chain([new]).map(|one| (document.stamp.clone(), one)));
@@ -52,6 +48,13 @@ pub(in crate::daemon) fn record(
         history.remove(0);
     }
     state::store_history(dir, &history)
+}
+
+/// A stored document can have changes from before their IDs were marked. Those are recognized by their words.
+fn changes_settings(change: &Change) -> bool {
+    change.is_of_settings()
+        || change.text.starts_with("new cluster settings")
+        || change.text.starts_with("VIP ")
 }
 
 /// Notes that a command has left the settings as they were. A script that then runs `undo` means that command, not an older change.
@@ -102,7 +105,7 @@ pub(in crate::daemon) async fn completed(node: &Handles, remote: &Remote) -> Vec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use haclusterd_proto::document::{Change, Member};
+    use haclusterd_proto::document::Member;
     use haclusterd_proto::key::PublicKey;
     use haclusterd_proto::{ClusterId, Role};
 

@@ -105,7 +105,15 @@ fn read(path: &Path) -> Vec<LoggedEvent> {
 
 fn events_in(file: File) -> impl Iterator<Item = LoggedEvent> {
     let lines = BufReader::new(file).split(b'\n').map_while(Result::ok);
-    lines.filter_map(|line| serde_json::from_slice(&line).ok())
+    lines.filter_map(|line| serde_json::from_slice(&line).ok()).map(with_kind)
+}
+
+/// Events that were stored before they had kinds are recognized by their words.
+fn with_kind(mut event: LoggedEvent) -> LoggedEvent {
+    if event.kind.is_none() && event.text.starts_with("a change is lost") {
+        event.kind = Some(EventKind::LostChange);
+    }
+    event
 }
 
 /// Fails if a file exists and is not empty, but no event can be read from it.
@@ -223,10 +231,14 @@ mod tests {
         let path = dir.path().join(CURRENT_FILE);
         let earlier = r#"{"id":1,"unix_ms":0,"warning":true,"text":"a"}"#;
         let later = r#"{"id":2,"unix_ms":0,"warning":true,"text":"b","kind":"new"}"#;
-        fs::write(&path, format!("{earlier}\n{later}\n")).unwrap();
+        let by_words = r#"{"id":3,"unix_ms":0,"warning":true,"text":"a change is lost, because"}"#;
+        fs::write(&path, format!("{earlier}\n{later}\n{by_words}\n")).unwrap();
         Events::open(dir.path()).note_kind(Some(EventKind::LostChange), true, "c");
-        wait_until(|| read(&path).len() == 3);
+        wait_until(|| read(&path).len() == 4);
         let kinds: Vec<_> = Events::open(dir.path()).after(0).iter().map(|event| event.kind).collect();
-        assert_eq!(kinds, [None, Some(EventKind::Unknown), Some(EventKind::LostChange)]);
+        assert_eq!(
+            kinds,
+            [None, Some(EventKind::Unknown), Some(EventKind::LostChange), Some(EventKind::LostChange)]
+        );
     }
 }

@@ -35,6 +35,7 @@ mod ca_files;
 pub mod copies;
 pub mod finished;
 mod format;
+pub(crate) mod inherited;
 pub mod migration;
 pub mod moves;
 pub mod rejoined;

@@ -1,18 +1,14 @@
-//! Keeps the clusters and scripts of earlier releases working.
+//! The field `inherited` of `applied.json`: keeps in force what releases up to 0.1.1 have read differently in the cluster settings.
 //!
-//! - Their clusters have no cluster settings until a command makes some. Until then, each node uses only its file.
 //! - Once there were settings, they ignored the files. So the file as it is found after an upgrade proposes nothing.
 //! - They ran notify programs that the settings name. A node goes on running those that it has run before.
 //! - A `[[vip]]` in a file has replaced the interfaces of the settings, even if it names none. That stays for those VIPs.
 
+use super::applied::Applied;
 use crate::config::hooks::Notify;
 use crate::config::{self, Address, Config, ParsedSettings, Vip};
-use crate::io::cluster::state::applied::Applied;
 use haclusterd_proto::Role;
 use haclusterd_proto::settings::Settings;
-
-/// Offered to a joining node instead of the shared tables, if it must copy them from the cluster settings.
-pub(crate) const COPY: &str = "# [cluster] and [[vip]] are in the cluster settings.\n";
 
 /// The record for a file of which it is not known what was applied. `settings`: those that an earlier release has used.
 pub(crate) fn as_found(file: &str, settings: Option<&Settings>) -> Applied {
@@ -92,53 +88,4 @@ pub(crate) fn refuse_new_programs(
     Err("vip.notify…: belongs to one host; write it into a [[vip]] with the same addresses in each node's file, or use a \
          [[hook]]"
         .into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::Source;
-    use crate::daemon::settings::Reader;
-
-    const FILE: &str = "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";
-
-    fn settings(program: &str) -> Settings {
-        Settings {
-            version: 1,
-            text: format!("[[vip]]\naddresses = ['10.0.0.9']\nnotify_master = ['{program}']\n"),
-        }
-    }
-
-    #[test]
-    fn upgrade_moves_no_vip_to_another_interface() {
-        let file = format!("{FILE}[[vip]]\naddresses = ['10.0.0.9']\n");
-        let with = |keys: &str| Settings { version: 1, text: format!("[[vip]]\n{keys}") };
-        for keys in ["addresses = ['10.0.0.9 dev eth1']", "addresses = ['10.0.0.9']\ninterface = 'eth1'"] {
-            let reader = Reader::new(Source::Toml("h.toml".into()), &as_found(&file, Some(&with(keys))));
-            let interface = |keys: &str| {
-                let vip = &reader.parse(&file, Some(&with(keys))).unwrap().0.vips[0];
-                vip.link_of(&vip.addresses[0]).unwrap().to_owned()
-            };
-            assert_eq!([interface(keys), interface(&keys.replace("eth1", "eth2"))], ["eth0", "eth2"]);
-        }
-    }
-
-    #[test]
-    fn only_programs_from_before_the_upgrade_run() {
-        let (old, new) = (settings("/etc/master.sh"), settings("/bin/sh"));
-        let runs = |applied: &Applied, settings: &Settings| {
-            let (config, _) =
-                Reader::new(Source::Toml("h.toml".into()), applied).parse(FILE, Some(settings)).unwrap();
-            assert_eq!(config.lacks.is_empty(), config.vips[0].notify.master.is_some());
-            config.lacks.is_empty()
-        };
-        let upgraded = as_found(FILE, Some(&old));
-        assert_eq!(
-            [runs(&upgraded, &old), runs(&upgraded, &new), runs(&Applied::default(), &old)],
-            [true, false, false]
-        );
-        let [old, new] = [&old, &new].map(|settings| ParsedSettings::parse(settings).unwrap());
-        assert!(refuse_new_programs(Some(&old), &old).is_ok());
-        assert!(refuse_new_programs(Some(&old), &new).is_err());
-    }
 }
