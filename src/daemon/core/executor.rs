@@ -24,10 +24,10 @@ use crate::io::cluster::quic::Transport;
 use crate::io::fence::thread::FenceThread;
 use crate::io::finishing::connections::{self, Command};
 use crate::io::finishing::finisher::Finisher;
+use crate::io::host::address_copies;
 use crate::io::host::announcer::Announcer;
 use crate::io::host::batch::Batch;
 use crate::io::host::clients::ClientWatcher;
-use crate::io::host::copies;
 use crate::io::host::former_routers::FormerRouters;
 use crate::io::host::installer::{InstallRequest, Installer};
 use crate::io::host::interfaces::{Interfaces, Link};
@@ -405,7 +405,7 @@ impl Executor {
     /// Finds the copies of VIPs that may stay on other interfaces. Returns the addresses for which that has changed.
     fn update_copies(&mut self) -> BTreeSet<IpAddr> {
         let of_services = self.real_server.configured_ports(&self.interfaces).addresses();
-        let silent = &copies::silent(&self.interfaces) - &of_services;
+        let silent = &address_copies::silent(&self.interfaces) - &of_services;
         let all = &silent | &of_services;
         let changed = &all ^ &self.interfaces.operator_copies;
         self.interfaces.operator_copies = all;

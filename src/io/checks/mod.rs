@@ -16,18 +16,18 @@ mod links;
 pub(crate) mod nginx;
 mod outage;
 mod process;
-mod proxies;
 mod published;
 mod script;
 mod tcp;
 mod tls;
 mod udp;
+mod web_proxies;
 mod worker;
 
 pub use bind::{allow_listening_on_vips, forbid_listening_on_vips, try_listening_on_vips};
 pub use links::{answering_hosts, in_use, second_interfaces};
-pub(crate) use proxies::WebProxies;
 pub(crate) use tls::Validity;
+pub(crate) use web_proxies::WebProxies;
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};
@@ -78,7 +78,7 @@ struct Started {
 struct Shared {
     nginx: Arc<nginx::Shared>,
     all_nginx: AllNginx,
-    http_port: Arc<proxies::HttpPort>,
+    http_port: Arc<web_proxies::HttpPort>,
     /// The addresses of all VIPs. A reload changes them without restarting the check.
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
     site: Arc<ArcSwap<outage::Site>>,

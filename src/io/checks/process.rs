@@ -2,7 +2,7 @@
 //! next interval.
 
 use super::nginx::master::{has_exited, readiness};
-use super::proxies::HttpPort;
+use super::web_proxies::HttpPort;
 use super::worker::BlockingWorker;
 use crate::config::secret::shown_command;
 use crate::config::{Check, Process, Programs};

@@ -1,7 +1,7 @@
 //! The kernel's features that are only tested after the fence has started, and warnings about missing ones.
 
-use super::copies::{self, Copies, Purpose};
 use super::layout::{self, Features};
+use super::packet_copies::{self, Copies, Purpose};
 use super::socket::Socket;
 use super::table::Family;
 use super::trial::try_rule;
@@ -33,8 +33,8 @@ impl Extras {
         let trial: Copies = [IpAddr::from([0; 4]), IpAddr::from([0; 16])].map(|to| (to, Vec::new())).into();
         let can_copy = |family: &Family| {
             let mut batch = Batch::begin(None);
-            copies::replace(&mut batch, Purpose::Trial, *family, &trial);
-            copies::replace(&mut batch, Purpose::Trial, *family, &Copies::new());
+            packet_copies::replace(&mut batch, Purpose::Trial, *family, &trial);
+            packet_copies::replace(&mut batch, Purpose::Trial, *family, &Copies::new());
             socket.commit(batch).is_ok()
         };
         Extras { features, can_forward, copyable: Family::BOTH.into_iter().filter(can_copy).collect() }

@@ -22,13 +22,13 @@
 //! - Root can remove it.
 
 mod chains;
-pub(super) mod copies;
 pub(super) mod elements;
 mod error;
 mod extras;
 pub(super) mod layout;
 mod left_open;
 pub mod others;
+pub(super) mod packet_copies;
 pub(super) mod plain;
 mod renewal;
 pub(super) mod rules;
@@ -51,10 +51,10 @@ pub use socket::EventSocket;
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
 use crate::io::sys::sockets::Ports;
-use copies::Copier;
 use extras::Extras;
 use haclusterd_proto::MacAddr;
 use layout::Features;
+use packet_copies::Copier;
 use renewal::Renewal;
 use rustix::io::Errno;
 use socket::{Refusal, Socket};
@@ -255,7 +255,7 @@ impl Fence {
     }
 
     /// Prepares the table for the next incarnation. That may be release 0.1.1, which only knows the first layout, and
-    /// would not remove the tables of [`copies`].
+    /// would not remove the tables of [`packet_copies`].
     fn leave(mut self) -> Result<(), FenceError> {
         if self.writer.features().layout != self.first_features.layout {
             self.writer.change_features(&mut self.wanted, self.first_features)?;
@@ -268,7 +268,7 @@ impl Fence {
         Ok(self.writer.socket().commit(batch)?)
     }
 
-    /// Also sends the packets of each address to a previous owner, until the given time: see `copies`.
+    /// Also sends the packets of each address to a previous owner, until the given time: see `packet_copies`.
     pub fn copy_packets(&mut self, pairs: &[(IpAddr, (IpAddr, Instant))]) -> Result<(), FenceError> {
         let copies = self.copier.record(pairs, clock::now());
         let addrs: Vec<_> = pairs.iter().map(|(addr, _)| *addr).collect();

@@ -1,7 +1,7 @@
 //! Keeps the kernel's tables in line with the reports of the nodes that finish connections.
 
 use super::forwarding::{ForwardingTable, Lifetime};
-use crate::io::fence::copies::{self, Copies, Purpose};
+use crate::io::fence::packet_copies::{self, Copies, Purpose};
 use crate::io::fence::table::Family;
 use crate::io::fence::wire::Batch;
 use crate::io::fence::{self, layout};
@@ -155,7 +155,7 @@ impl Forwarder {
         }
         for family in Family::BOTH {
             let mut batch = Batch::begin(None);
-            copies::replace(&mut batch, Purpose::Errors, family, &all);
+            packet_copies::replace(&mut batch, Purpose::Errors, family, &all);
             // The fence warns if the kernel cannot copy.
             let _ = fence::socket().map(|mut socket| socket.commit(batch));
         }

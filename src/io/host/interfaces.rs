@@ -62,7 +62,7 @@ pub(crate) struct Interfaces {
     /// Addresses of VIPs that may stay on other interfaces: on the loopback interface of a real server, and all
     /// `silent_copies`.
     pub operator_copies: BTreeSet<IpAddr>,
-    /// See [`silent`](super::copies::silent). The fence does not guard these while the VIP is elsewhere.
+    /// See [`silent`](super::address_copies::silent). The fence does not guard these while the VIP is elsewhere.
     pub silent_copies: BTreeSet<IpAddr>,
     /// When the rules for `accept = false` were last sent. `None`: they must be sent.
     no_accept_sent_at: Option<Instant>,

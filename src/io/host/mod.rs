@@ -1,10 +1,10 @@
 //! The VIPs on this host: their interfaces, addresses, routes and announcements.
 
+pub(crate) mod address_copies;
 pub(crate) mod announcer;
 pub(crate) mod batch;
 mod borrowed;
 pub(crate) mod clients;
-pub(crate) mod copies;
 pub(crate) mod former_routers;
 pub(crate) mod installer;
 pub(crate) mod interfaces;

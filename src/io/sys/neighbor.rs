@@ -14,7 +14,7 @@ mod inquiry;
 pub(crate) mod known;
 mod mark;
 mod packet_socket;
-mod proxies;
+mod proxy_arp;
 pub(crate) mod source;
 
 pub use inquiry::answers;
@@ -30,7 +30,7 @@ use haclusterd_proto::ndp::{self, Kind as NdpKind};
 use ipnet::IpNet;
 use mark::Mark;
 use packet_socket::PacketSocket;
-use proxies::Proxies;
+use proxy_arp::Proxies;
 use rustix::io::Errno;
 use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
 use socket2::{Domain, Protocol, SockAddr, SockAddrStorage, SockFilter, Socket, Type};
