@@ -10,11 +10,8 @@ pub mod fence;
 pub mod finishing;
 pub mod hooks;
 pub mod host;
-mod old_paths;
 pub mod sys;
 pub mod vrrp;
-
-pub use old_paths::io::*;
 
 use crate::engine::Input;
 use std::io::Result;

@@ -42,7 +42,6 @@ mod wanted;
 pub(super) mod wire;
 mod writer;
 
-pub use super::old_paths::fence::*;
 pub use error::FenceError;
 pub use extras::missing_features;
 pub use layout::{Layout, accepts_missing_interfaces};
