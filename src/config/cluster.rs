@@ -8,12 +8,14 @@ use super::parse::section::Section;
 use super::parse::values::show;
 use super::write::{line, list, text_line};
 use crate::engine::time::Timers;
-use haclusterd_proto::Level;
 use std::net::IpAddr;
 use std::time::Duration;
 
 /// Minimum number of advert intervals in a lease. With fewer, one lost packet in each direction could cost the VIP.
 const MIN_ADVERTS_PER_LEASE: u32 = 4;
+
+/// The value of `level` that `init` writes. Without it, nodes of release 0.6.0 could follow the rules of level 1.
+pub(super) const INIT_LEVEL: u8 = 2;
 
 /// `[cluster]`: what must be the same on every node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,8 +41,8 @@ pub struct Cluster {
     pub release_if_all_failed: bool,
     /// Names of the nodes that may change the cluster. Empty: all.
     pub managed_from: Vec<String>,
-    /// The level whose rules the cluster uses. All members must have it.
-    pub level: Level,
+    /// The key `level`, which is part of the digest. Its only valid value is [`INIT_LEVEL`].
+    pub level: Option<u8>,
 }
 
 pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Cluster> {
@@ -65,7 +67,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Op
         section.report(problems, key::cluster::FORGET_AFTER, fault);
     }
     let spread = section.get(problems, key::cluster::SPREAD);
-    let level = section.read(problems, key::cluster::LEVEL).unwrap_or_default();
+    let level = section.read(problems, key::cluster::LEVEL);
     let written = timers(section, problems, profile, advert, lease);
     let timers = crate::test_build::long_timers().unwrap_or(written);
     section.report_unknown_keys(problems);
@@ -172,7 +174,7 @@ impl Cluster {
         }
         text.extend(gateway.map(|gateway| text_line(key::cluster::GATEWAY, gateway)));
         text += &list(key::cluster::MANAGED_FROM, managed_from);
-        if *level > Level::FIRST {
+        if let Some(level) = level {
             text += &line(key::cluster::LEVEL, level);
         }
         text

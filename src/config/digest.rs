@@ -3,7 +3,6 @@
 use super::proxies::USUAL_FINISH;
 use super::{Cluster, Config, Vip};
 use crate::engine::time::Timers;
-use haclusterd_proto::Level;
 use ipnet::IpNet;
 use std::fmt::Write;
 
@@ -57,7 +56,7 @@ impl Config {
         if release_if_all_failed {
             text.push_str("all_failed release\n");
         }
-        if level > Level::FIRST {
+        if let Some(level) = level {
             let _ = writeln!(text, "level {level}");
         }
         let mut vips: Vec<String> = self.vips.iter().map(canonical_vip).collect();

@@ -10,8 +10,8 @@ mod tables;
 mod tests;
 
 use super::write::{line, text_line};
-use super::{ConfigError, ParsedSettings, key, level};
-use haclusterd_proto::{Level, VipId};
+use super::{ConfigError, ParsedSettings, key};
+use haclusterd_proto::VipId;
 use renumbering::Renumbering;
 use std::path::{Path, PathBuf};
 pub use tables::Shared;
@@ -128,8 +128,7 @@ impl Edit {
             let table = document.entry("cluster").or_insert(toml_edit::table()).as_table_like_mut();
             set_cluster(table.ok_or("[cluster] is not a table")?, &changes, &present.cluster);
         }
-        let added =
-            self.merge_vips(&mut merger, &present, &mut document, level::of_parsed(settings).level)?;
+        let added = self.merge_vips(&mut merger, &present, &mut document)?;
         if !merger.conflicts.is_empty() {
             let root = DeTable::parse(&self.text).map_err(|error| error.to_string())?;
             let lines = merger.conflicts.iter().map(|conflict| self.describe(conflict, root.get_ref()));
@@ -146,7 +145,6 @@ impl Edit {
         merger: &mut Merger,
         present: &Shared,
         document: &mut DocumentMut,
-        level: Level,
     ) -> Result<String, String> {
         let (mut added, mut removed) = (String::new(), self.old.vips.iter().map(Some).collect::<Vec<_>>());
         let renumbering = Renumbering::new(&self.old, &self.new, present);
@@ -196,7 +194,6 @@ impl Edit {
                 merger.merged.kept.extend(renumbering.warn_of_added(new));
                 // Otherwise the other nodes would put it on their default interface.
                 if let Some(interface) = &new.interface
-                    && level >= Level::ONE_PLACE
                     && !new.table.has(key::vip::FIND_INTERFACE.name())
                 {
                     added +=

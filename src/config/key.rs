@@ -150,7 +150,7 @@ impl KeySpec {
             path,
             doc,
             scope,
-            level: Level::FIRST,
+            level: Level::OLDEST,
             default: None,
             example: "…",
             keepalived: None,

@@ -8,11 +8,17 @@ use std::sync::LazyLock;
 static MADE_UP_KEY: LazyLock<Option<String>> = LazyLock::new(crate::test_build::new_key);
 
 /// The level that all members must have, and the reason.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Need {
     pub level: Level,
-    /// What needs the level, for example `cluster.zones`. Empty for the first level.
+    /// What needs the level, for example `cluster.zones`. Empty for the oldest level.
     pub feature: String,
+}
+
+impl Default for Need {
+    fn default() -> Need {
+        Need { level: Level::OLDEST, feature: String::new() }
+    }
 }
 
 /// The highest level that this program has.
@@ -25,17 +31,8 @@ pub fn own() -> Level {
 #[must_use]
 pub fn of_parsed(settings: &ParsedSettings<'_>) -> Need {
     let made_up = MADE_UP_KEY.as_deref().map(|key| (own(), key));
-    let new_keys = key::all().filter(|key| key.level() > Level::FIRST).map(|key| (key.level(), key.path()));
-    highest(settings, new_keys.chain(made_up)).max(of_routes(settings))
-}
-
-fn of_routes(settings: &ParsedSettings<'_>) -> Need {
-    let parsed = settings.has(key::vip::ROUTES.path()).then(|| settings.cluster_and_vips().ok()).flatten();
-    let mut routes = parsed.iter().flat_map(|(_, vips)| vips).flat_map(|vip| &vip.routes);
-    match routes.any(|route| route.position.is_some()) {
-        true => Need { level: Level::MIGRATION_END, feature: "a route with prepend or append".into() },
-        false => Need::default(),
-    }
+    let new_keys = key::all().filter(|key| key.level() > Level::OLDEST).map(|key| (key.level(), key.path()));
+    highest(settings, new_keys.chain(made_up))
 }
 
 /// Like [`of_parsed`], for a text that is stored or was received.
@@ -48,16 +45,10 @@ pub fn of_settings(text: &str) -> Need {
     }
 }
 
-/// The level that members must have to read this cluster document and its settings.
+/// The level that members must have to read the settings in this cluster document.
 #[must_use]
 pub fn of_document(document: &Document) -> Need {
-    let of_settings = of_settings(&document.settings.text);
-    if document.level() > of_settings.level {
-        let feature =
-            if document.has_replaced_keys() { "a replaced key" } else { "the unfinished upgrade from 0.1.0" };
-        return Need { level: document.level(), feature: feature.into() };
-    }
-    of_settings
+    of_settings(&document.settings.text)
 }
 
 /// The key with the highest level that the settings have. `keys` are paths such as `vip.role`, each with its level.
@@ -76,13 +67,13 @@ mod tests {
         let need = |text| {
             let Need { level, feature } = highest(
                 &ParsedSettings::of_text(text).unwrap(),
-                [(Level(3), "cluster.zones"), (Level(4), "vip.checks")].into_iter(),
+                [(Level(6), "cluster.zones"), (Level(7), "vip.checks")].into_iter(),
             );
             (level.0, feature)
         };
-        assert_eq!(need("[cluster]\nprofile = 'lan' # zones\n[[vip]]\nzones = 1"), (1, String::new()));
-        assert_eq!(need("cluster.'zones' = []"), (3, "cluster.zones".into()));
-        assert_eq!(need("[cluster]\nzones = []\n[[vip]]\n[[vip]]\nchecks = []"), (4, "vip.checks".into()));
-        assert_eq!(need("vip = [{ checks = [] }]"), (4, "vip.checks".into()));
+        assert_eq!(need("[cluster]\nprofile = 'lan' # zones\n[[vip]]\nzones = 1"), (5, String::new()));
+        assert_eq!(need("cluster.'zones' = []"), (6, "cluster.zones".into()));
+        assert_eq!(need("[cluster]\nzones = []\n[[vip]]\n[[vip]]\nchecks = []"), (7, "vip.checks".into()));
+        assert_eq!(need("vip = [{ checks = [] }]"), (7, "vip.checks".into()));
     }
 }

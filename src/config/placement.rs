@@ -207,8 +207,6 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::level;
-    use haclusterd_proto::Level;
     use haclusterd_proto::settings::Settings;
     use std::path::Path;
     use std::time::Duration;
@@ -227,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn each_shared_key_is_passed_on_changes_the_digest_and_needs_level_2() {
+    fn each_shared_key_is_passed_on_and_changes_the_digest() {
         let mut digests = vec![with("").digest()];
         for keys in [
             "checks = []",
@@ -243,7 +241,6 @@ mod tests {
             let config = with(keys);
             let shared = config.shared_toml();
             assert_eq!(read(&format!("{NODE}{shared}"), None).unwrap().vips, config.vips, "{keys}");
-            assert_eq!(level::of_settings(&shared).level, Level(2), "{keys}");
             assert!(!digests.contains(&config.digest()), "{keys}");
             digests.push(config.digest());
         }

@@ -162,6 +162,6 @@ mod tests {
     fn only_a_written_key_needs_a_level() {
         let level =
             |vip| super::super::level::of_settings(&config("", vip, "kind = 'nginx'").shared_toml()).level.0;
-        assert_eq!([level(""), level("reset_delay = '3s'"), level("finish_ports = []")], [1, 5, 6]);
+        assert_eq!([level(""), level("reset_delay = '3s'"), level("finish_ports = []")], [5, 5, 6]);
     }
 }

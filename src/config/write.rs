@@ -1,11 +1,12 @@
 //! Writes the configuration files of `haclusterd init` and `haclusterd join`, with comments for the operator.
 
+use super::cluster::INIT_LEVEL;
 use super::key::{self, KeySpec};
 use super::parse::shared::NODE;
 use super::parse::values::{as_typed, show};
 pub(super) use super::vip::shared_vip;
 use super::{Announce, Cluster, Config, ParsedSettings, cluster};
-use haclusterd_proto::{Level, Priority, Role};
+use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
 use std::fmt::{Display, Write};
 use std::net::SocketAddr;
@@ -112,7 +113,7 @@ impl NewNode {
                 text += "[cluster]\n";
                 text += &line(key::cluster::PROFILE, "\"lan\"         # advert interval 50 ms, lease 500 ms");
                 let comment = "# all members need a release with this level";
-                text += &line(key::cluster::LEVEL, format!("{}               {comment}", Level::RECOVERIES));
+                text += &line(key::cluster::LEVEL, format!("{INIT_LEVEL}               {comment}"));
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
                     text += &self.announce.to_toml();
@@ -189,7 +190,7 @@ impl Config {
     pub fn shared_toml(&self) -> String {
         let mut text = self.cluster.to_toml();
         for mut vip in self.vips.iter().cloned() {
-            // Each host takes these from its own keepalived.conf, so hosts with an earlier release can still join.
+            // Each host takes these from its own keepalived.conf.
             if self.is_keepalived_conf() {
                 vip.real_prefix = false;
                 vip.routes.clear();
@@ -202,7 +203,7 @@ impl Config {
     /// The first cluster settings of a cluster that this node creates. `checks`: further tables.
     #[must_use]
     pub fn first_settings(&self, checks: &str) -> String {
-        let cluster = Cluster { level: self.cluster.level.max(Level::RECOVERIES), ..self.cluster.clone() };
+        let cluster = Cluster { level: Some(INIT_LEVEL), ..self.cluster.clone() };
         let mut text = SETTINGS_HEADER.to_owned() + &cluster.to_toml();
         for vip in &self.vips {
             text += &shared_vip(vip);

@@ -57,7 +57,7 @@ fn scope(key: &KeySpec) -> String {
     };
     let table = key.path.split_once('.').and_then(|(table, _)| super::find(&[super::root::ALL], table));
     let level = table.map_or(key.level, |table| table.level.max(key.level));
-    if level == Level::FIRST { scope.to_owned() } else { format!("{scope}; level {level}") }
+    if level == Level::OLDEST { scope.to_owned() } else { format!("{scope}; level {level}") }
 }
 
 pub fn man_page() -> String {

@@ -81,9 +81,9 @@ keys! {
         CLUSTER("cluster", Cluster);
         VIP("vip", Cluster);
         VRRP("vrrp", Host, RefusedFirst);
-        CHECK("check", HostOverrides), since(Level::ONE_PLACE);
-        HOOK("hook", HostOverrides), since(Level::ONE_PLACE);
-        MAIL("mail", HostOverrides), since(Level::ONE_PLACE);
+        CHECK("check", HostOverrides);
+        HOOK("hook", HostOverrides);
+        MAIL("mail", HostOverrides);
         GROUP("group", Host, RefusedFirst);
         INSTANCE("instance", Host, RefusedFirst);
         NOTIFY("notify", Host, RefusedFirst);
@@ -105,16 +105,16 @@ keys! {
         ON_MINORITY("on_minority", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
         /// If the third voter stays away, go on as [two voters](configuration.md#two-voters).
         /// Values: `true`, `false`.
-        PAIR_FALLBACK("pair_fallback", Cluster): bool = boolean, default("false"), since(Level::PAIR_FALLBACK);
+        PAIR_FALLBACK("pair_fallback", Cluster): bool = boolean, default("false");
         /// A stopping voter [yields its vote](operations.md#shutting-all-hosts-down), so that the last host serves.
         /// Values: `true`, `false`.
-        YIELD_VOTES("yield_votes", Cluster): bool = boolean, default("true"), since(Level::YIELD_VOTES);
+        YIELD_VOTES("yield_votes", Cluster): bool = boolean, default("true");
         /// [Remove a member](../guide/unattended.md#replace-a-host) that is absent for this long.
         /// Values: 10 s to 30 days. Default: never.
-        FORGET_AFTER("forget_after", Cluster): Duration = text(forget_after), since(Level::UNATTENDED);
+        FORGET_AFTER("forget_after", Cluster): Duration = text(forget_after);
         /// Move VIPs between nodes of equal priority, so that they share them.
         /// Values: `true`, `false`.
-        SPREAD("spread", Cluster): bool = boolean, default("false"), since(Level::UNATTENDED);
+        SPREAD("spread", Cluster): bool = boolean, default("false");
         /// Keep or release the VIPs when no node is healthy.
         /// Values: `hold`, `release`.
         ALL_FAILED("all_failed", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
@@ -142,9 +142,9 @@ keys! {
         /// All other nodes refuse to [change the cluster](security.md#a-member), also by a reload.
         /// Values: list of node names. Default: all nodes.
         MANAGED_FROM("managed_from", Cluster, Caseless): Vec<String> = texts(name);
-        /// With 2, nodes of [release 0.1.1](releases.md#formats) cannot be members. `init` writes it.
-        /// Values: 2. Default: none: level 1.
-        LEVEL("level", Cluster): Level = number(level), since(Level::RECOVERIES);
+        /// `init` writes it, because nodes of release 0.6.0 choose some of their rules by it. Leave it as it is.
+        /// Values: 2.
+        LEVEL("level", Cluster): u8 = number(level);
     }
 
     /// `[node]`: This node.
@@ -215,7 +215,7 @@ keys! {
         LABEL("label", HostOverrides): String = text(place::checked_label);
         /// Programs see the [configured prefix length](vips.md#prefix-length).
         /// Values: `true`, `false`.
-        REAL_PREFIX("real_prefix", Cluster): bool = boolean, default("false"), since(Level::REAL_PREFIX);
+        REAL_PREFIX("real_prefix", Cluster): bool = boolean, default("false");
         /// Routes that [move with the VIP](vips.md#routes-and-rules).
         /// Values: lists of texts.
         ROUTES("routes", Cluster, FileWins), keepalived("virtual_routes");
@@ -266,7 +266,7 @@ keys! {
         /// How long the [connections of a silent owner](vips.md#connections-after-a-failover) are not reset; 3 s, or 0 s with a lease
         /// under 500 ms.
         /// Values: 0 s to 20 s.
-        RESET_DELAY("reset_delay", Cluster, Caseless): Duration = time(ZERO..=Duration::from_secs(20)), since(Level::RESET_DELAY);
+        RESET_DELAY("reset_delay", Cluster, Caseless): Duration = time(ZERO..=Duration::from_secs(20));
         /// [All nodes serve them](../guide/balancing.md#let-all-nodes-serve-requests).
         /// Values: list of TCP ports.
         BALANCE("balance", Cluster): BTreeSet<u16> = tcp_ports(MAX_BALANCED_PORTS);
@@ -278,23 +278,23 @@ keys! {
         ANNOUNCE("announce", Cluster, Caseless): Announce = text(Announce::parse), default("'arp'");
         /// [The checks that count for this VIP](vips.md#checks-of-a-vip).
         /// Values: list of check names. Default: all, except roles.
-        CHECKS("checks", Cluster): Vec<Track> = track::of_vip, since(Level::PLACEMENT),
+        CHECKS("checks", Cluster): Vec<Track> = track::of_vip,
             keepalived("track_script");
         /// [Only a node that passes it may own the VIP](vips.md#a-vip-that-follows-a-role).
         /// Values: name of a check.
-        ROLE("role", Cluster): String = text(check_name), since(Level::PLACEMENT);
+        ROLE("role", Cluster): String = text(check_name);
         /// [Order of preference](vips.md#preferred-nodes); ranks before priorities.
         /// Values: list of node names.
-        PREFER("prefer", Cluster): Vec<String> = nodes, since(Level::PLACEMENT);
+        PREFER("prefer", Cluster): Vec<String> = nodes;
         /// No other node may own the VIP.
         /// Values: list of node names. Default: all nodes.
-        ONLY("only", Cluster): Vec<String> = nodes, since(Level::PLACEMENT);
+        ONLY("only", Cluster): Vec<String> = nodes;
         /// This node's base priority for this VIP.
         /// Values: 1 to 254. Default: `node.priority`.
         PRIORITY("priority", Host): Priority = number(priority), refusal(NO_PRIORITY);
         /// Each node uses its interface with the VIP's subnet.
         /// Values: `true`, `false`.
-        FIND_INTERFACE("find_interface", Cluster): bool = boolean, default("false"), since(Level::ONE_PLACE);
+        FIND_INTERFACE("find_interface", Cluster): bool = boolean, default("false");
     }
 
     /// `[[check]]`: A [check](checks.md) of the health of a node.
@@ -416,7 +416,7 @@ keys! {
         PROGRAM("program", HostOverrides, Subject): String = text(short_text);
         /// For `process`: the program is [a proxy](checks.md#process), such as HAProxy.
         /// Values: `true`, `false`.
-        IS_PROXY("is_proxy", HostOverrides): bool = boolean, default("false"), since(Level::PROXIES);
+        IS_PROXY("is_proxy", HostOverrides): bool = boolean, default("false");
         /// For `process`: minimum number of processes.
         /// Values: 0 to 1,000,000.
         QUORUM("quorum", HostOverrides): u32 = count(0..=1_000_000), default("1");

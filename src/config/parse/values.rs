@@ -1,5 +1,6 @@
 //! Parsers of single values: each returns a valid value or a [`Fault`]. The command line uses them too.
 
+use crate::config::cluster::INIT_LEVEL;
 use crate::config::error::Fault;
 use crate::config::secret::{Secret, refuse_hidden};
 use crate::config::{DEFAULT_PORT, StatusSet, Url};
@@ -10,7 +11,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use haclusterd_proto::cluster::MAX_VOTERS;
 use haclusterd_proto::member::MAX_CHECK_NAME;
 use haclusterd_proto::service::{Forwarding, Protocol};
-use haclusterd_proto::{Level, Priority, Role, units};
+use haclusterd_proto::{Priority, Role, units};
 use ipnet::IpNet;
 use keepalived_conf::SCHEDULERS;
 use std::net::{IpAddr, SocketAddr};
@@ -195,10 +196,9 @@ pub fn odd_voters(text: &str) -> Result<usize, Fault> {
     number.ok_or_else(|| Fault::expected("1, 3, 5 or 7", text))
 }
 
-pub fn level(text: &str) -> Result<Level, Fault> {
-    let level = text.parse().ok().map(Level).filter(|level| *level == Level::RECOVERIES);
-    // Releases of level 1 could not read `level = 1`.
-    level.ok_or_else(|| Fault::expected("2, or no such key for level 1", text))
+pub fn level(text: &str) -> Result<u8, Fault> {
+    let level = text.parse().ok().filter(|level| *level == INIT_LEVEL);
+    level.ok_or_else(|| Fault::expected(INIT_LEVEL, text))
 }
 
 /// The values of `cluster.profile`, from the shortest lease to the longest.

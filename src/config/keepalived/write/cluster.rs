@@ -266,7 +266,7 @@ fn write_vip(doc: &mut Doc<'_>, vip: &Vip<'_>, alert: Option<bool>) -> bool {
     doc.key("name", name);
     doc.key(key::vip::ADDRESSES.name(), addresses);
     doc.key("interface", interface.unwrap_or_default());
-    // The key needs level 3, so it is only written where router adverts may depend on it.
+    // The key is only written where router adverts may depend on it.
     let mut all =
         vip.instances.iter().flat_map(|instance| instance.addresses.iter().chain(&instance.excluded));
     if all.any(|address| address.net.addr().is_ipv6()) {
@@ -344,7 +344,7 @@ fn add_checks(doc: &mut Doc<'_>, model: &Model, vips: &[Written<'_>], all: &[Tra
     let is_common = |track: &&Track| !has_two_effects(track) && vips.iter().all(|vip| counts_for(vip, track));
     let Some(first) = all.iter().find(|track| !is_common(track)).filter(|_| !vips.is_empty()) else { return };
     let what = format!("instances differ in how they track {}, so each VIP gets the key checks", first.name);
-    let remedy = "that key must be the same on all nodes, and they need a release of level 2";
+    let remedy = "that key must be the same on all nodes";
     doc.add(Kind::Note, &first.at, what, remedy);
     let entry = |track: &Track| {
         let (weight, reverse) = effect(model, track);
