@@ -71,10 +71,6 @@ pub enum Flag {
     FileWins,
     /// The cluster settings refuse this `Host` key before they are parsed, so other mistakes are not listed with it.
     RefusedFirst,
-    /// The cluster settings store the value without surrounding spaces, which earlier releases refuse.
-    Trimmed,
-    /// Like `Trimmed`, and in lower case.
-    Caseless,
     /// Says which VIP or check the table is about. `config show` lists keys with this name first.
     Identifies,
     /// `config show` lists this key of `[cluster]` or `[[vip]]` even if it has its default.

@@ -7,13 +7,11 @@ mod public;
 mod replacement;
 mod summary;
 
-use super::key::{self, Flag};
 pub use public::without_secrets;
 pub use replacement::{Replacement, keeps_tables, repeats};
 use std::fmt;
 pub use summary::summary;
-use toml_edit::visit_mut::{VisitMut, visit_table_like_kv_mut};
-use toml_edit::{ArrayOfTables, DocumentMut, Item, KeyMut, RawString, Table, TomlError, Value};
+use toml_edit::{ArrayOfTables, DocumentMut, Item, RawString, Table, TomlError, Value};
 
 const VERSION: &str = "version";
 
@@ -113,46 +111,9 @@ pub(super) fn remove_vip(document: &mut DocumentMut, index: usize) {
     }
 }
 
-/// Writes values such as `"500MS"` in the spelling that all releases read.
-struct Spelling;
-
-impl VisitMut for Spelling {
-    fn visit_table_like_kv_mut(&mut self, key: KeyMut<'_>, item: &mut Item) {
-        let values = match item.as_value_mut() {
-            Some(Value::Array(all)) if all.iter().all(Value::is_str) => all.iter_mut().collect(),
-            Some(one @ Value::String(_)) => vec![one],
-            _ => return visit_table_like_kv_mut(self, key, item),
-        };
-        let row = key::find(&[key::cluster::ALL, key::vip::ALL], key.get());
-        let Some(row) = row.or_else(|| key::of_merged_tables(key.get())) else { return };
-        let has_no_case = row.is(Flag::Caseless);
-        if !has_no_case && !row.is(Flag::Trimmed) {
-            return;
-        }
-        for value in values {
-            let old = value.as_str().unwrap_or_default();
-            let new = if has_no_case { old.trim().to_ascii_lowercase() } else { old.trim().to_owned() };
-            if new != old {
-                let decor = value.decor().clone();
-                *value = new.into();
-                *value.decor_mut() = decor;
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn values_get_the_spelling_of_earlier_releases() {
-        let text =
-            "[cluster]\nlease = '500MS' # short\n[[vip]]\nname = 'Web '\nfinish = '1s'\ncloud = 'AWS'\n";
-        let plain =
-            "[cluster]\nlease = \"500ms\" # short\n[[vip]]\nname = \"Web\"\nfinish = '1s'\ncloud = \"aws\"\n";
-        assert_eq!(Replacement::parse(text, None).unwrap().into_text(), plain);
-    }
 
     const TEXT: &str =
         "# ours\n[cluster]\nvoters_max = 3\n\n[[vip]] # the first\nname = \"a\"\n\n[[vip]]\nname = \"b\"\n";

@@ -102,7 +102,7 @@ keys! {
         VOTERS_MAX("voters_max", Cluster): usize = number(odd_voters), default("3");
         /// Two voters only: what to do when one is lost.
         /// Values: `hold`, `release`.
-        ON_MINORITY("on_minority", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
+        ON_MINORITY("on_minority", Cluster, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
         /// If the third voter stays away, go on as [two voters](configuration.md#two-voters).
         /// Values: `true`, `false`.
         PAIR_FALLBACK("pair_fallback", Cluster): bool = boolean, default("false");
@@ -117,21 +117,21 @@ keys! {
         SPREAD("spread", Cluster): bool = boolean, default("false");
         /// Keep or release the VIPs when no node is healthy.
         /// Values: `hold`, `release`.
-        ALL_FAILED("all_failed", Cluster, Caseless, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
+        ALL_FAILED("all_failed", Cluster, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
         /// Sets [advert interval and lease](configuration.md#advert-interval-and-lease); a change needs a restart, as
         /// for `lease`.
         /// Values: `lan`, `fast`, `aggressive`, `wan`.
-        PROFILE("profile", Cluster, Caseless): Timers = text(profile), default("'lan'");
+        PROFILE("profile", Cluster): Timers = text(profile), default("'lan'");
         /// Time between two adverts of a node. Set it together with `lease`, without `profile`; a change needs a
         /// restart, as for `lease`.
         /// Values: 5 ms to 10 s. Default: from `profile`.
-        ADVERT_INTERVAL("advert_interval", Cluster, Caseless): Duration = time(MS * 5..=SECOND * 10),
+        ADVERT_INTERVAL("advert_interval", Cluster): Duration = time(MS * 5..=SECOND * 10),
             keepalived("advert_int");
         // The message about a restart names this key for all three that set the timers.
         /// How long an owner keeps a VIP without a renewal; at least 4 advert intervals. After a change, restart one
         /// node after the other.
         /// Values: 50 ms to 60 s. Default: from `profile`.
-        LEASE("lease", Cluster, Caseless): Duration = time(MIN_LEASE..=MAX_LEASE),
+        LEASE("lease", Cluster): Duration = time(MIN_LEASE..=MAX_LEASE),
             restart(|old, new| old.cluster.timers != new.cluster.timers);
         /// Two voters only: take over only while it answers.
         /// Values: IP address.
@@ -141,7 +141,7 @@ keys! {
         STRICT_HEALTH("strict_health", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
         /// All other nodes refuse to [change the cluster](security.md#a-member), also by a reload.
         /// Values: list of node names. Default: all nodes.
-        MANAGED_FROM("managed_from", Cluster, Caseless): Vec<String> = texts(name);
+        MANAGED_FROM("managed_from", Cluster): Vec<String> = texts(name);
         /// `init` writes it, because nodes of release 0.6.0 choose some of their rules by it. Leave it as it is.
         /// Values: 2.
         LEVEL("level", Cluster): u8 = number(level);
@@ -202,14 +202,14 @@ keys! {
         // `[[vrrp]]` has these too.
         /// Name in commands and logs.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: first address.
-        NAME("name", Cluster, Identifies, Trimmed): String = text(vip_name);
+        NAME("name", Cluster, Identifies): String = text(vip_name);
         /// The [addresses](vips.md#addresses), which always have the same owner.
         /// Values: list of `IP[/LENGTH] [dev INTERFACE] [label LABEL]`. Default: required.
         ADDRESSES("addresses", Cluster, Identifies): Vec<Address> = texts(place::address),
             example(r#"["10.0.0.100/24"]"#), keepalived("virtual_ipaddress");
         /// Where the addresses go; required here or in `[node]`.
         /// Values: interface name. Default: `node.interface`.
-        INTERFACE("interface", HostOverrides, Trimmed): String = text(interface);
+        INTERFACE("interface", HostOverrides): String = text(interface);
         /// Label of the IPv4 addresses.
         /// Values: up to 15 characters.
         LABEL("label", HostOverrides): String = text(place::checked_label);
@@ -227,7 +227,7 @@ keys! {
         PREEMPT("preempt", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
         /// Delay before a move to higher priority.
         /// Values: 0 s to 1000 s.
-        PREEMPT_DELAY("preempt_delay", Cluster, Caseless, AlwaysShown): Duration = time(ZERO..=SECOND * 1000),
+        PREEMPT_DELAY("preempt_delay", Cluster, AlwaysShown): Duration = time(ZERO..=SECOND * 1000),
             default("'0s'");
 
         // `[[vrrp]]` and `[[group]]` have these too.
@@ -255,27 +255,27 @@ keys! {
 
         /// Interval of announcements; `"0s"`: only after a takeover.
         /// Values: 0 s to 1 h.
-        ANNOUNCE_REFRESH("announce_refresh", Cluster, Caseless): Duration = time(ZERO..=MINUTE * 60),
+        ANNOUNCE_REFRESH("announce_refresh", Cluster): Duration = time(ZERO..=MINUTE * 60),
             default("'30s'");
         /// How long a previous owner [finishes connections](vips.md#connections-after-a-switchover).
         /// Values: 0 s to 24 h. Default: 10 min for a proxy's VIP without a `role`, otherwise 0 s.
-        FINISH("finish", Cluster, Caseless): Duration = time(ZERO..=DAY);
+        FINISH("finish", Cluster): Duration = time(ZERO..=DAY);
         /// The ports whose connections a previous owner [finishes](vips.md#connections-after-a-switchover). It resets the others.
         /// Values: list of TCP ports. Default: 80, 443, and those of `balance` and of nginx's `http` block.
         FINISH_PORTS("finish_ports", Cluster): BTreeSet<u16> = tcp_ports(MAX_FINISH_PORTS), since(Level::FINISH_PORTS);
         /// How long the [connections of a silent owner](vips.md#connections-after-a-failover) are not reset; 3 s, or 0 s with a lease
         /// under 500 ms.
         /// Values: 0 s to 20 s.
-        RESET_DELAY("reset_delay", Cluster, Caseless): Duration = time(ZERO..=Duration::from_secs(20));
+        RESET_DELAY("reset_delay", Cluster): Duration = time(ZERO..=Duration::from_secs(20));
         /// [All nodes serve them](../guide/balancing.md#let-all-nodes-serve-requests).
         /// Values: list of TCP ports.
         BALANCE("balance", Cluster): BTreeSet<u16> = tcp_ports(MAX_BALANCED_PORTS);
         /// [Its API moves the VIP](cloud.md).
         /// Values: `aws`, `azure`, `digitalocean`, `google`, `hetzner`, `oracle`, `none`.
-        CLOUD("cloud", Cluster, Caseless): Announce = text(Announce::parse_cloud);
+        CLOUD("cloud", Cluster): Announce = text(Announce::parse_cloud);
         /// `bgp`: [FRR or BIRD exports the VIP](../guide/bgp.md).
         /// Values: `arp`, `bgp`.
-        ANNOUNCE("announce", Cluster, Caseless): Announce = text(Announce::parse), default("'arp'");
+        ANNOUNCE("announce", Cluster): Announce = text(Announce::parse), default("'arp'");
         /// [The checks that count for this VIP](vips.md#checks-of-a-vip).
         /// Values: list of check names. Default: all, except roles.
         CHECKS("checks", Cluster): Vec<Track> = track::of_vip,
@@ -301,7 +301,7 @@ keys! {
     check "check." {
         /// Name of the check, which must be unique.
         /// Values: 1 to 32 letters, digits, spaces, `- _ .`. Default: the kind.
-        NAME("name", HostOverrides, Identifies, Trimmed, MayDiffer): String = text(check_name);
+        NAME("name", HostOverrides, Identifies, MayDiffer): String = text(check_name);
         /// What to check.
         /// Values: `nginx`, `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`; `file`
         /// and `gateway` only in a node's file. Default: required.
@@ -430,7 +430,7 @@ keys! {
         PATH("path", Host): PathBuf = text(absolute), example(r#""/etc/haclusterd/weight""#);
         /// For `interface`: it must be up and have a carrier. For `gateway` with `arp`: where to ask.
         /// Values: interface name. Default: required for `interface`; `gateway`: the one with the subnet of `address`.
-        INTERFACE("interface", HostOverrides, Subject, Trimmed, MayDiffer): String = text(interface),
+        INTERFACE("interface", HostOverrides, Subject, MayDiffer): String = text(interface),
             example(r#""eth1""#);
         /// For `gateway`: the address to ask.
         /// Values: IP address. Default: required.
@@ -444,7 +444,7 @@ keys! {
     hook "hook." {
         /// Name of the hook, which must be unique.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: required.
-        NAME("name", HostOverrides, Trimmed, MayDiffer): String = text(vip_name), example(r#""cloud""#);
+        NAME("name", HostOverrides, MayDiffer): String = text(vip_name), example(r#""cloud""#);
         /// The program: an absolute path, or a [shared
         /// program](configuration.md#what-the-cluster-settings-cannot-have); success is exit code 0.
         /// Values: program and arguments, as a list. Default: this or `webhook` is required.

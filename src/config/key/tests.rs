@@ -113,7 +113,7 @@ fn shared_keys_with_the_same_name_have_the_same_flags() {
     let tables = [cluster::ALL, vip::ALL, check::ALL, hook::ALL, mail::ALL];
     for key in tables.concat() {
         let first = find(&tables, key.name).unwrap();
-        for flag in [Flag::Trimmed, Flag::Caseless, Flag::Secret, Flag::RoutesSecret] {
+        for flag in [Flag::Secret, Flag::RoutesSecret] {
             assert_eq!(key.is(flag), first.is(flag), "{flag:?} of {} and {}", key.path, first.path);
         }
     }

@@ -1,14 +1,13 @@
 //! What an operator's text means when it replaces the cluster settings.
 //!
-//! In 0.1.1, the settings only had `[cluster]` and `[[vip]]`. A file for that release says nothing about checks, hooks and
-//! mail, so it keeps them. A text from `settings show` lacks them on purpose, and is recognized by [`SETTINGS_HEADER`].
+//! A file with only `[cluster]` and `[[vip]]` says nothing about checks, hooks and mail, so it keeps them. A text from
+//! `settings show` lacks them on purpose, and is recognized by [`SETTINGS_HEADER`].
 
-use super::{Draft, Spelling, VERSION, parse};
+use super::{Draft, VERSION, parse};
 use crate::config::SETTINGS_HEADER;
 use crate::config::edit::TIMERS;
 use crate::config::key::{self, Scope};
 use std::collections::BTreeSet;
-use toml_edit::visit_mut::VisitMut;
 use toml_edit::{DocumentMut, Item};
 
 /// An operator's text that is to replace the cluster settings.
@@ -51,9 +50,8 @@ impl Replacement {
 
     /// The text to store. It begins with an empty line for each removed one, so that errors name the operator's lines.
     #[must_use]
-    pub fn into_text(mut self) -> String {
+    pub fn into_text(self) -> String {
         let removed = self.lines.saturating_sub(self.document.to_string().lines().count());
-        Spelling.visit_document_mut(&mut self.document);
         format!("{}{}", "\n".repeat(removed), self.document)
     }
 }
@@ -114,7 +112,7 @@ fn is_section(item: &Item) -> bool {
     item.is_array_of_tables() || item.as_table().is_some_and(|table| !table.is_dotted())
 }
 
-/// Lets `profile` replace the timers that `next` has unchanged from the `present` settings. No release reads both together.
+/// Lets `profile` replace the timers that `next` has unchanged from the `present` settings. They are not valid together.
 fn remove_replaced_timers(present: &DocumentMut, next: &mut DocumentMut) {
     let Some(cluster) = next.get_mut("cluster").and_then(Item::as_table_like_mut) else { return };
     if !cluster.contains_key(key::cluster::PROFILE.name()) {
