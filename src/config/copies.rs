@@ -10,7 +10,6 @@ mod tests;
 use super::parse::inherit;
 use super::parse::parsed::plain_table;
 use super::{Vip, key};
-use crate::compat::last_run::Release;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use toml::de::DeTable;
@@ -30,6 +29,15 @@ pub struct Copies {
     upgrade: Option<Release>,
 }
 
+/// An earlier way to combine a file with the cluster settings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Release {
+    /// Up to 0.1.2: the settings decide routes and rules, and add keys to a host's own tables.
+    Level2,
+    /// 0.2.0: every value of the file counts, and a copy can make a table the host's own.
+    Level3,
+}
+
 /// A check, hook or mail that both the file and the settings have.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -44,11 +52,17 @@ struct Overlap {
     taken: BTreeSet<String>,
 }
 
+impl From<crate::compat::last_run::Release> for Release {
+    fn from(release: crate::compat::last_run::Release) -> Release {
+        if release == crate::compat::last_run::Release::Level2 { Release::Level2 } else { Release::Level3 }
+    }
+}
+
 impl Copies {
     /// The record of a node on which this release has run last.
     #[must_use]
-    pub fn after(release: Release) -> Copies {
-        Copies { upgrade: Some(release), ..Copies::default() }
+    pub fn after(release: impl Into<Release>) -> Copies {
+        Copies { upgrade: Some(release.into()), ..Copies::default() }
     }
 
     /// The keys of a table of the file for which the settings decide.

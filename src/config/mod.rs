@@ -33,11 +33,10 @@ mod vip;
 mod vrrp;
 mod write;
 
-pub use crate::compat::last_run::Release;
 pub use announce::{Announce, is_public_ipv4};
 pub use check::*;
 pub use cluster::Cluster;
-pub use copies::Copies;
+pub use copies::{Copies, Release};
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
 pub use node::Node;
