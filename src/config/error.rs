@@ -127,21 +127,12 @@ impl<'t> Problems<'t> {
     }
 }
 
-/// The text of a file as editors save it: UTF-8, or UTF-16 with a byte order mark. The mark is left out.
+/// The text of a file in UTF-8, without the byte order mark that editors on Windows add.
 ///
 /// # Errors
-/// If the bytes are neither.
+/// If the file has another encoding, such as UTF-16.
 pub fn decode(bytes: Vec<u8>) -> Result<String, std::string::FromUtf8Error> {
-    let unit: Option<fn([u8; 2]) -> u16> = match bytes[..] {
-        [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    };
-    let wide = unit.filter(|_| bytes.len().is_multiple_of(2)).and_then(|unit| {
-        String::from_utf16(&bytes.chunks(2).map(|pair| unit([pair[0], pair[1]])).collect::<Vec<_>>()).ok()
-    });
-    let text = wide.map_or_else(|| String::from_utf8(bytes), Ok)?;
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    Ok(String::from_utf8(bytes)?.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Reads the whole file.

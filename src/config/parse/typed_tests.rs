@@ -1,6 +1,6 @@
 //! Files and values as people type them.
 
-use crate::config::{Config, Kind, decode};
+use crate::config::{Config, Kind};
 use std::path::Path;
 use std::time::Duration;
 
@@ -37,11 +37,18 @@ fn unknown_key_is_never_answered_with_its_opposite() {
 }
 
 #[test]
-fn files_may_have_a_byte_order_mark_or_be_utf_16() {
-    let text = format!("\u{feff}{NODE}");
-    let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-    for bytes in [text.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
-        assert_eq!(decode(bytes).unwrap(), NODE);
+fn file_from_windows_works_in_utf_8_and_gets_a_remedy_in_utf_16() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("h.toml");
+    let load = |bytes: Vec<u8>| {
+        std::fs::write(&path, bytes).unwrap();
+        Config::load(&path, None).map_err(|error| error.to_string())
+    };
+
+    let text = format!("\u{feff}{NODE}").replace('\n', "\r\n");
+    assert_eq!(load(text.clone().into_bytes()), parse(""));
+    for unit in [u16::to_le_bytes, u16::to_be_bytes] {
+        let error = load(text.encode_utf16().flat_map(unit).collect()).unwrap_err();
+        assert!(error.ends_with("h.toml:1: text: not UTF-8; save the file as UTF-8"), "{error}");
     }
-    assert!(decode(vec![0xff, 0xfe, 0x41]).is_err());
 }
