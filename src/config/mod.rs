@@ -42,9 +42,10 @@ pub use interfaces::interface_near;
 pub use node::Node;
 pub use parse::parsed::ParsedSettings;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
+pub use parse::url::{check_url, check_url as url};
 pub(crate) use parse::values::profiles;
 pub use parse::values::{
-    address, as_typed, forget_after, interface, name, node_address, priority, url, vip_address,
+    address, as_typed, forget_after, interface, name, node_address, priority, vip_address,
 };
 pub use place::{Address, is_link_local};
 pub use placement::Placement;

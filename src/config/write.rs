@@ -146,7 +146,7 @@ impl NewNode {
 
     /// The URL of the check as all nodes can use it. `None`: there is none, or it only applies to this host.
     fn shared_url(&self) -> Option<String> {
-        let url = as_typed(self.nginx_url.as_deref()?, super::url).ok()?;
+        let url = as_typed(self.nginx_url.as_deref()?, super::check_url).ok()?;
         let (ip, text) = (url.address.ip(), url.text.expose());
         let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
         let own = (ip == self.listen.ip()).then(|| text.replacen(&host, NODE, 1));

@@ -5,7 +5,7 @@ use crate::config::error::{Fault, Problems};
 use crate::config::key;
 use crate::config::parse::section::Section;
 use crate::config::parse::types::{SECOND, count, text};
-use crate::config::parse::values;
+use crate::config::parse::url::check_url;
 use Place::{File, Server, Settings};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -278,8 +278,8 @@ fn request(s: &mut Section<'_>, problems: &mut Problems<'_>, server: Option<Sock
             let host = if server.is_ipv6() { format!("[{}]", server.ip()) } else { server.ip().to_string() };
             let port = if server.port() == 0 { 80 } else { server.port() };
             let url = |text: &str| match text.starts_with('/') {
-                true => values::url(&format!("http://{host}:{port}{text}")),
-                false => values::url(&text.replace("{server}", &host)),
+                true => check_url(&format!("http://{host}:{port}{text}")),
+                false => check_url(&text.replace("{server}", &host)),
             };
             s.read_with(problems, key::check::URL, text(url)).or_else(|| url("/").ok())
         }

@@ -12,6 +12,7 @@
 use super::{Flag, Key, KeySpec, Parser, Scope};
 use crate::config::hooks::{AlertFormat, Headers, Program, Proxy, Security, Webhook, Words};
 use crate::config::parse::types::*;
+use crate::config::parse::url::{check_url, webhook_url};
 use crate::config::parse::values::*;
 use crate::config::parse::{hmac, track, webhook};
 use crate::config::secret;
@@ -334,7 +335,7 @@ keys! {
         /// For `http` and `nginx`: the page to request, without host names except `localhost`. `host`, `status`, `body`
         /// and `ca` need it.
         /// Values: `http://` or `https://`, `IP[:PORT]/PATH`. Default: required for `http`.
-        URL("url", OwnAddressOnly, Subject, SecretQuery): Url = text(url), example(r#""http://127.0.0.1/""#);
+        URL("url", OwnAddressOnly, Subject, SecretQuery): Url = text(check_url), example(r#""http://127.0.0.1/""#);
         /// For `http` and `nginx`: the digest that the whole body must have.
         /// Values: the digits that `md5sum` prints.
         MD5("md5", HostOverrides): [u8; 16] = text(md5);
@@ -385,7 +386,7 @@ keys! {
         MOUNTS("mounts", Host, RefusedFirst): Vec<PathBuf> = texts(absolute);
         /// For `nginx`: nginx's `stub_status`, to count connections.
         /// Values: URL.
-        STUB_STATUS("stub_status", OwnAddressOnly, SecretQuery): Url = text(url);
+        STUB_STATUS("stub_status", OwnAddressOnly, SecretQuery): Url = text(check_url);
         /// For `nginx`, and `process` with `is_proxy`: let the program listen on VIPs of other nodes.
         /// Values: `true`, `false`.
         NONLOCAL_BIND("nonlocal_bind", HostOverrides, Switch): bool = boolean, default("true");
@@ -451,7 +452,7 @@ keys! {
         COMMAND("command", ProgramNameOnly, Subject): Words = program, keepalived("script");
         /// HTTP POST of JSON; success is 2xx.
         /// Values: `http://` or `https://`, `[USER:PASSWORD@]HOST[:PORT]/PATH`. Default: this or `command` is required.
-        WEBHOOK("webhook", HostOverrides, Subject, SecretUrl, RoutesSecret): Webhook = text(webhook::url);
+        WEBHOOK("webhook", HostOverrides, Subject, SecretUrl, RoutesSecret): Webhook = text(webhook_url);
         /// HTTP headers of the webhook.
         /// Values: table of up to 16 texts.
         HEADERS("headers", Host, RefusedFirst, Secret): Headers = webhook::headers;

@@ -15,6 +15,7 @@ pub mod track;
 #[cfg(test)]
 mod typed_tests;
 pub mod types;
+pub mod url;
 pub mod values;
 pub mod vrrp;
 pub(super) mod webhook;

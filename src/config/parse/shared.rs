@@ -4,6 +4,7 @@
 //! path, user or argument, and their checks only reach the node itself. Each node enforces that when it reads them.
 
 use super::inherit::has_key_with;
+use super::url::check_url;
 use super::values::{self, socket_address, vip_name};
 use crate::config::Copies;
 use crate::config::check::Place;
@@ -130,7 +131,7 @@ fn keep_on_node(value: &mut DeValue<'_>, own: IpAddr) -> Result<(), Fault> {
 /// The host in an address or a URL. `None`: the text is neither.
 pub(super) fn target(text: &str) -> Option<IpAddr> {
     let address = values::as_typed(text, |text| {
-        socket_address(text).or_else(|_| values::url(text).map(|url| url.address))
+        socket_address(text).or_else(|_| check_url(text).map(|url| url.address))
     });
     address.ok().map(|address| address.ip())
 }

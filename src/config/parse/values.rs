@@ -2,8 +2,8 @@
 
 use crate::config::cluster::INIT_LEVEL;
 use crate::config::error::Fault;
-use crate::config::secret::{Secret, refuse_hidden};
-use crate::config::{DEFAULT_PORT, StatusSet, Url};
+use crate::config::secret::Secret;
+use crate::config::{DEFAULT_PORT, StatusSet};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::time::Timers;
 use crate::engine::vrrp::Version;
@@ -37,13 +37,6 @@ pub fn as_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Resul
     parse(text).or_else(|error| {
         parse(text.trim()).or_else(|_| parse(&text.trim().to_ascii_lowercase())).map_err(|_| error)
     })
-}
-
-/// Whether a URL has the scheme `https`, and the text after `://`. `None`: it has neither `http` nor `https`.
-pub(super) fn split_scheme(text: &str) -> Option<(bool, &str)> {
-    let (scheme, rest) = text.split_once("://")?;
-    let tls = scheme.eq_ignore_ascii_case("https");
-    (tls || scheme.eq_ignore_ascii_case("http")).then_some((tls, rest))
 }
 
 pub fn name(text: &str) -> Result<String, Fault> {
@@ -131,40 +124,6 @@ pub(in crate::config) fn show(span: Duration) -> String {
         true => "0s".into(),
         false => humantime::format_duration(span).to_string(),
     }
-}
-
-/// `http://` or `https://`, with an IP address or `localhost`. Names are refused: with a name, a hanging resolver would
-/// look like a failed nginx. No message quotes the URL.
-pub fn url(text: &str) -> Result<Url, Fault> {
-    let fault = |remedy: &str| Fault::new("the URL cannot be checked", remedy);
-    let (tls, rest) =
-        split_scheme(text).ok_or_else(|| fault("write http://IP[:PORT]/PATH or https://IP[:PORT]/PATH"))?;
-    let port = if tls { 443 } else { 80 };
-    let (host, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-    refuse_login(host)?;
-    refuse_hidden(text)?;
-    let numeric = match host.to_ascii_lowercase().strip_prefix("localhost") {
-        Some(port) => format!("127.0.0.1{port}"),
-        None => host.to_owned(),
-    };
-    let bare = numeric.trim_start_matches('[').trim_end_matches(']');
-    let address = numeric.parse().ok().or_else(|| bare.parse().ok().map(|ip| SocketAddr::new(ip, port)));
-    let address = address.ok_or_else(|| {
-        fault("write an IP address or localhost as the host; other names are not looked up")
-    })?;
-    let path = if path.starts_with('/') { path.to_owned() } else { format!("/{path}") };
-    let printable = path.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
-    if !printable || text.len() > 1024 {
-        return Err(fault("write a path of at most 1000 printable ASCII characters, without spaces and #"));
-    }
-    Ok(Url { text: text.into(), tls, address, host: host.to_owned(), path: path.into() })
-}
-
-fn refuse_login(authority: &str) -> Result<(), Fault> {
-    if authority.contains('@') {
-        return Err(Fault::new("a login in the URL is not supported", "remove the part up to @"));
-    }
-    Ok(())
 }
 
 /// Accepted HTTP status codes: `200-399`, or a list such as `200,204,301-302`.
@@ -382,17 +341,6 @@ mod tests {
         assert_eq!(vip_address("10.0.0.9").unwrap().to_string(), "10.0.0.9/32");
         for bad in ["10.0.0.0/24", "10.0.0.255/24", "224.0.0.18", "::", "127.0.0.1", "x"] {
             assert!(vip_address(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
-    fn url_needs_an_ip_address_or_localhost() {
-        let read = url("http://localhost:8080/healthz?x=1").unwrap();
-        assert_eq!((read.address.to_string(), read.path.expose()), ("127.0.0.1:8080".into(), "/healthz?x=1"));
-        assert_eq!(url("http://[::1]").unwrap().address, "[::1]:80".parse().unwrap());
-        assert_eq!(url("https://127.0.0.1").unwrap().address, "127.0.0.1:443".parse().unwrap());
-        for bad in ["ftp://127.0.0.1/", "http://nginx/", "127.0.0.1", "http://", "http://127.0.0.1/a b"] {
-            assert!(url(bad).is_err(), "{bad}");
         }
     }
 
