@@ -1,8 +1,7 @@
 //! How the network learns which host has a VIP: the keys `cloud` and `announce`.
 
 use super::error::Fault;
-use super::write::text_line;
-use super::{Config, Route, Vip, key, routing};
+use super::{Config, Route, Vip, routing};
 use haclusterd_proto::Term;
 use haclusterd_proto::cloud::Cloud;
 use ipnet::{IpNet, Ipv6Net};
@@ -61,17 +60,6 @@ impl Announce {
         match (self, ip) {
             (Announce::Cloud(Cloud::Hetzner), IpAddr::V6(ip)) => Ipv6Net::new_assert(ip, 64).trunc().into(),
             _ => ip.into(),
-        }
-    }
-
-    /// The line for a `[[vip]]`. Empty for the default.
-    #[must_use]
-    pub fn to_toml(self) -> String {
-        match self {
-            Announce::Arp => String::new(),
-            Announce::NoCloud => text_line(key::vip::CLOUD, "none"),
-            Announce::Cloud(cloud) => text_line(key::vip::CLOUD, cloud.as_str()),
-            Announce::Bgp => text_line(key::vip::ANNOUNCE, "bgp"),
         }
     }
 }

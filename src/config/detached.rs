@@ -1,7 +1,7 @@
 //! Hooks, checks and notify programs that belong to no VIP, for example after a VIP was renamed, and VIPs without a check.
 
-use super::hooks::Notify;
-use super::{Config, cluster_and_vips, counterparts, parse};
+use super::hooks::{Notify, known_vip};
+use super::{Config, cluster_and_vips, counterparts};
 use haclusterd_proto::Role;
 
 impl Config {
@@ -11,8 +11,7 @@ impl Config {
         let known: Vec<String> = self.all_vips().map(|vip| vip.name.clone()).collect();
         let mut warnings = Vec::new();
         for hook in &self.hooks {
-            let faults =
-                hook.vips.iter().flatten().filter_map(|vip| parse::hooks::known_vip(vip, &known).err());
+            let faults = hook.vips.iter().flatten().filter_map(|vip| known_vip(vip, &known).err());
             warnings.extend(faults.map(|fault| format!("hook {}: vips: {fault}", hook.name)));
         }
         warnings

@@ -1,7 +1,7 @@
 //! Programs, webhooks and mails for changes of a VIP's state: keepalived's `notify…`, `[[hook]]` and `[mail]`.
 
-use super::Config;
 use super::secret::Secret;
+use super::{Config, Fault};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -133,14 +133,6 @@ pub enum Proxy {
     Url(Secret),
 }
 
-impl Proxy {
-    /// Returns `None` if the text is not a valid value of the key `proxy`.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Proxy> {
-        super::parse::webhook::proxy(text).ok()
-    }
-}
-
 /// `[mail]`: the server and the addresses for alerts and `smtp_alert`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mail {
@@ -211,4 +203,17 @@ impl Config {
             || all.any(|notify| notify.master.is_some() || notify.any.is_some())
             || self.hooks.iter().any(|hook| hook.alerts.is_none() && matches!(hook.deed, Deed::Command(_)))
     }
+}
+
+/// The name, if one of the `known` VIPs has it.
+pub(super) fn known_vip(vip: &str, known: &[String]) -> Result<String, Fault> {
+    let all: Vec<&str> = known.iter().map(String::as_str).collect();
+    if all.contains(&vip) {
+        return Ok(vip.to_owned());
+    }
+    let remedy = match keepalived_conf::nearest(vip, &all) {
+        Some(near) => format!("did you mean {near}?"),
+        None => "use the name of a [[vip]] or [[vrrp]]".into(),
+    };
+    Err(Fault::new(format!("no VIP is named {vip}"), remedy))
 }

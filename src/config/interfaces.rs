@@ -1,4 +1,4 @@
-//! Finds the interfaces of VIPs by their subnets.
+//! Checks the names of interfaces, and finds the interfaces of VIPs by their subnets.
 
 use super::{Config, Vip};
 use haclusterd_proto::Role;
@@ -6,6 +6,15 @@ use ipnet::IpNet;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+
+/// Maximum length of an interface name in the kernel: `IFNAMSIZ` without the final zero byte.
+const MAX_INTERFACE: usize = 15;
+
+/// Whether the kernel accepts this name for an interface.
+pub(super) fn is_interface_name(text: &str) -> bool {
+    let legal = |c: char| !c.is_whitespace() && !c.is_control() && c != '/' && c != ':';
+    (1..=MAX_INTERFACE).contains(&text.len()) && text.chars().all(legal) && text != "." && text != ".."
+}
 
 /// The interface with a subnet that contains the address: `preferred` if it has one, otherwise the one with the smallest.
 /// `networks`: the addresses of the host, each with its interface.

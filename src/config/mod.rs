@@ -15,16 +15,14 @@ pub mod file;
 pub mod hooks;
 mod interfaces;
 pub mod keepalived;
-pub(crate) mod key;
 pub mod level;
+mod new_node;
 mod node;
 mod parse;
-mod place;
 mod placement;
 mod proxies;
 pub(crate) mod routing;
 pub mod secret;
-mod seed;
 pub mod service;
 pub mod settle;
 pub mod show;
@@ -39,7 +37,9 @@ pub use cluster::Cluster;
 pub use copies::{Copies, Release};
 pub use error::{ConfigError, Fault, Problem, decode, read};
 pub use interfaces::interface_near;
-pub use node::Node;
+pub use new_node::NewNode;
+pub use node::{Node, Seed};
+pub(crate) use parse::key;
 pub use parse::parsed::ParsedSettings;
 pub use parse::settled::{cluster_and_vips, counterparts, is_readable};
 pub use parse::url::{check_url, check_url as url};
@@ -47,14 +47,12 @@ pub(crate) use parse::values::profiles;
 pub use parse::values::{
     address, as_typed, forget_after, interface, name, node_address, priority, vip_address,
 };
-pub use place::{Address, is_link_local};
 pub use placement::Placement;
 pub use routing::{Action, Hop, Position, Preference, Route, RouteKind, Rule};
-pub use seed::Seed;
 pub use source::{Membership, Source};
-pub use vip::Vip;
+pub use vip::{Address, Vip, is_link_local};
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
-pub use write::{NewNode, SETTINGS_HEADER, vip_section};
+pub use write::{SETTINGS_HEADER, vip_section};
 
 use crate::engine::time::Timers;
 use haclusterd_proto::cloud::Cloud;
@@ -286,13 +284,6 @@ impl Config {
             self.later = Some(std::mem::replace(&mut self.cluster.timers, timers));
         }
         self
-    }
-
-    /// The first key whose new value needs a restart, because it is in the cluster document, the socket is bound to it, or
-    /// voters have granted leases by it. `None`: the daemon can apply `new` while it runs.
-    #[must_use]
-    pub fn needs_restart(&self, new: &Config) -> Option<&'static str> {
-        key::all().find(|key| key.needs_restart(self, new)).map(key::KeySpec::path)
     }
 }
 

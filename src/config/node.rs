@@ -1,14 +1,9 @@
-//! `[node]`: its values, and how they are read.
+//! The values of `[node]`.
 
-use super::Seed;
-use super::error::{Fault, Problems};
-use super::key;
-use super::parse::section::Section;
 use haclusterd_proto::{Priority, Role};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
-
-const MAX_SEEDS: usize = 16;
 
 /// `[node]`: what applies to this node only.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,66 +34,30 @@ pub struct Node {
     pub cloud_token_file: PathBuf,
 }
 
-pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Node> {
-    let name = section.require(problems, key::node::NAME);
-    let listen = section.require(problems, key::node::LISTEN);
-    let second_listen = section.read(problems, key::node::SECOND_LISTEN);
-    if let Some((first, second)) = listen.zip(second_listen)
-        && first.ip() == second.ip()
-    {
-        let remedy = "use this host's address on another network, or remove the key";
-        let fault = Fault::new(format!("{} is also node.listen", first.ip()), remedy);
-        section.report(problems, key::node::SECOND_LISTEN, fault);
-    }
-    let role = section.get(problems, key::node::ROLE);
-    let priority = section.get(problems, key::node::PRIORITY);
-    let interface = section.read(problems, key::node::INTERFACE);
-    let seeds = section.read(problems, key::node::SEEDS).unwrap_or_default();
-    if seeds.len() > MAX_SEEDS {
-        let fault = Fault::new(format!("{} seeds", seeds.len()), format!("the maximum is {MAX_SEEDS}"));
-        section.report(problems, key::node::SEEDS, fault);
-    }
-    let token_file = section.read(problems, key::node::TOKEN_FILE);
-    let notify_wait = section.read(problems, key::node::NOTIFY_WAIT);
-    let dscp = section.get(problems, key::node::DSCP);
-    let realtime = section.get(problems, key::node::REALTIME);
-    let track_connections = section.get(problems, key::node::TRACK_CONNECTIONS);
-    let cloud_token_file = section.get(problems, key::node::CLOUD_TOKEN_FILE);
-    section.report_unknown_keys(problems);
-    Some(Node {
-        name: name?,
-        listen: listen?,
-        second_listen,
-        role,
-        priority,
-        interface,
-        seeds: seeds.iter().filter_map(Seed::address).collect(),
-        seed_names: seeds.into_iter().filter(|seed| seed.address().is_none()).collect(),
-        token_file,
-        dscp,
-        notify_wait,
-        realtime,
-        track_connections,
-        cloud_token_file,
-    })
+/// Where a node looks for its cluster: an address or a host name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Seed {
+    Address(SocketAddr),
+    /// It can have the addresses of several hosts.
+    Name(String, u16),
 }
 
-/// A node that fits all settings: no VIP can have its address, and a witness needs no interface.
-pub(super) fn any_node() -> Node {
-    Node {
-        name: String::new(),
-        listen: (Ipv4Addr::UNSPECIFIED, 0).into(),
-        second_listen: None,
-        role: Role::Witness,
-        priority: Priority::DEFAULT,
-        interface: None,
-        seeds: Vec::new(),
-        seed_names: Vec::new(),
-        token_file: None,
-        dscp: 0,
-        notify_wait: None,
-        realtime: false,
-        track_connections: false,
-        cloud_token_file: PathBuf::new(),
+impl Seed {
+    /// `None`: it is a name.
+    #[must_use]
+    pub fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Seed::Address(address) => Some(*address),
+            Seed::Name(..) => None,
+        }
+    }
+}
+
+impl fmt::Display for Seed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Seed::Address(address) => address.fmt(f),
+            Seed::Name(name, port) => write!(f, "{name}:{port}"),
+        }
     }
 }

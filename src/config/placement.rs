@@ -1,7 +1,6 @@
 //! The keys of a `[[vip]]` that say which nodes may own it: `checks`, `role`, `prefer` and `only`.
 
-use super::write::{line, list, quoted, text_line};
-use super::{Announce, Check, Config, Kind, Vip, key};
+use super::{Announce, Check, Config, Kind, Vip};
 use crate::engine::health::{Initial, Track};
 use haclusterd_proto::Role;
 use std::collections::BTreeMap;
@@ -24,19 +23,6 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// A line of TOML for each key that is set.
-    #[must_use]
-    pub fn to_toml(&self) -> String {
-        let Placement { checks, role, prefer, only } = self;
-        let mut text = String::new();
-        if let Some(checks) = checks {
-            let entries: Vec<String> = checks.iter().map(entry).collect();
-            text += &line(key::vip::CHECKS, format!("[{}]", entries.join(", ")));
-        }
-        text.extend(role.as_ref().map(|role| text_line(key::vip::ROLE, role)));
-        text + &list(key::vip::PREFER, prefer) + &list(key::vip::ONLY, only)
-    }
-
     /// The same placement, with those lists sorted whose order has no meaning.
     pub(super) fn sorted(&self) -> Placement {
         let mut sorted = self.clone();
@@ -50,12 +36,6 @@ impl Placement {
     /// The names in `checks` and `role`.
     pub fn named_checks(&self) -> impl Iterator<Item = &String> {
         self.checks.iter().flatten().map(|track| &track.check).chain(&self.role)
-    }
-
-    /// The names in `prefer` and `only`, each with its key.
-    pub fn named_nodes(&self) -> impl Iterator<Item = (&'static str, &String)> {
-        let preferred = self.prefer.iter().map(|name| (key::vip::PREFER.name(), name));
-        preferred.chain(self.only.iter().map(|name| (key::vip::ONLY.name(), name)))
     }
 
     /// Whether `only` lets the node with this name own the VIP.
@@ -74,16 +54,6 @@ impl Placement {
     fn counts_all_checks(&self) -> bool {
         self.checks.is_none() && self.role.is_none()
     }
-}
-
-/// An entry of `checks`.
-fn entry(Track { check, weight, reverse }: &Track) -> String {
-    if weight.is_none() && reverse.is_none() {
-        return quoted(check);
-    }
-    let weight = weight.map(|weight| format!(", weight = {weight}")).unwrap_or_default();
-    let reverse = reverse.map(|reverse| format!(", reverse = {reverse}")).unwrap_or_default();
-    format!("{{ check = {}{weight}{reverse} }}", quoted(check))
 }
 
 impl Config {

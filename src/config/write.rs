@@ -1,188 +1,18 @@
-//! Writes the configuration files of `haclusterd init` and `haclusterd join`, with comments for the operator.
+//! Writes `[cluster]` and `[[vip]]` as TOML, for the cluster settings and for the files of joining nodes.
 
-use super::cluster::INIT_LEVEL;
-use super::key::{self, KeySpec};
-use super::parse::shared::NODE;
-use super::parse::values::{as_typed, show};
-pub(super) use super::vip::shared_vip;
-use super::{Announce, Cluster, Config, ParsedSettings, cluster};
-use haclusterd_proto::{Priority, Role};
+use crate::config::cluster::INIT_LEVEL;
+use crate::config::key::{self, KeySpec};
+use crate::config::parse::values::{profiles, show};
+use crate::config::{Address, Announce, Cluster, Config, Placement, Vip};
+use crate::engine::health::Track;
+use crate::engine::time::Timers;
 use ipnet::IpNet;
-use std::fmt::{Display, Write};
-use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::fmt::Display;
 use std::time::Duration;
 
-pub(super) const VIP: &str = "\n[[vip]]\n";
-/// The check that `--haproxy` stands for.
-const HAPROXY_CHECK: &str =
-    "\n[[check]]\nname = \"haproxy\"\nkind = \"process\"\nprogram = \"haproxy\"\nis_proxy = true\n";
 /// Begins the cluster settings that `init` makes. Stored settings and operators' files are recognized by this wording.
 pub const SETTINGS_HEADER: &str = "# The settings of all nodes. To change them: haclusterd settings edit\n";
-/// Comments in a new node's file, with and without the shared tables.
-const WITH_SHARED: &str = "
-# The timers and VIPs of all nodes are in the cluster settings: haclusterd settings edit
-# If you edit them below, a reload makes that change for all nodes. Changes made elsewhere do not
-# appear in this file. To see what is in force: haclusterd config show
-";
-const WITHOUT_SHARED: &str = "
-# VIPs, timers, checks and alerts are in the cluster settings: haclusterd settings edit
-# To see what is in force on this node: haclusterd config show
-";
-
-/// Options of `haclusterd init` and `haclusterd join`.
-#[derive(Debug, Clone)]
-pub struct NewNode {
-    pub name: String,
-    pub listen: SocketAddr,
-    pub second_listen: Option<SocketAddr>,
-    pub role: Role,
-    pub priority: Priority,
-    pub interface: Option<String>,
-    /// Each inner list is one VIP: addresses that move together.
-    pub vips: Vec<Vec<IpNet>>,
-    /// The VIPs that get `find_interface`.
-    pub by_subnet: Vec<Vec<IpNet>>,
-    /// TCP ports of these VIPs whose connections are balanced among the nodes.
-    pub balance: Vec<u16>,
-    pub announce: Announce,
-    /// Adds a check of kind `nginx`.
-    pub nginx: bool,
-    pub nginx_pid: Option<PathBuf>,
-    pub nginx_url: Option<String>,
-    /// Adds a check of HAProxy's processes.
-    pub haproxy: bool,
-    pub seeds: Vec<SocketAddr>,
-}
-
-impl NewNode {
-    /// Returns the text of the file. `shared` is the text of `[cluster]` and `[[vip]]` from the cluster that the node joins.
-    /// `None`: this node creates the cluster, with `self.vips`. Empty: the cluster has cluster settings, which the node gets
-    /// after it has joined.
-    #[must_use]
-    pub fn to_toml(&self, shared: Option<&str>) -> String {
-        self.without_check(shared) + &self.nginx() + self.haproxy()
-    }
-
-    /// Like [`NewNode::to_toml`], but without what only repeats a check in the cluster `settings`.
-    #[must_use]
-    pub fn to_toml_beside(&self, shared: Option<&str>, settings: &str) -> String {
-        let haproxy = if named_check(settings, "haproxy").is_none() { self.haproxy() } else { "" };
-        self.without_check(shared) + &self.nginx_beside(settings) + haproxy
-    }
-
-    /// Like [`NewNode::nginx`], but without what the cluster `settings` have.
-    fn nginx_beside(&self, settings: &str) -> String {
-        let Some(check) = nginx_check(settings) else { return self.nginx() };
-        let url = check.get(key::check::URL.name()).and_then(toml::Value::as_str);
-        let is_url_shared = url.is_some() && url == self.shared_url().as_deref();
-
-        let nginx_url = self.nginx_url.clone().filter(|_| !is_url_shared);
-        let nginx = self.nginx && (self.nginx_pid.is_some() || nginx_url.is_some());
-        NewNode { nginx, nginx_url, ..self.clone() }.nginx()
-    }
-
-    fn without_check(&self, shared: Option<&str>) -> String {
-        let mut text = String::from(
-            "# Configuration of haclusterd. After a change: haclusterd check && haclusterd reload\n\n[node]\n",
-        );
-        let _ = writeln!(text, "name = {}", quoted(&self.name));
-        let _ = writeln!(text, "listen = {}", quoted(&self.listen.to_string()));
-        if let Some(second) = self.second_listen {
-            let second = quoted(&second.to_string());
-            let _ = writeln!(text, "second_listen = {second}   # nodes also talk over this network");
-        }
-        let _ = writeln!(text, "role = {}", quoted(self.role.as_str()));
-        let _ = writeln!(text, "priority = {}         # 1 to 254; the highest owns the VIPs", self.priority);
-        if let Some(interface) = &self.interface {
-            let _ = writeln!(text, "interface = {}", quoted(interface));
-        }
-        if !self.seeds.is_empty() {
-            let seeds: Vec<String> = self.seeds.iter().map(|seed| quoted(&seed.to_string())).collect();
-            let _ = writeln!(
-                text,
-                "seeds = [{}]   # addresses to contact, besides those already known",
-                seeds.join(", ")
-            );
-        }
-        match shared {
-            Some("") => text.push_str(WITHOUT_SHARED),
-            Some(shared) => text = text + WITH_SHARED + &cluster::with_profile(shared),
-            None => {
-                text.push_str(WITH_SHARED);
-                text += "[cluster]\n";
-                text += &line(key::cluster::PROFILE, "\"lan\"         # advert interval 50 ms, lease 500 ms");
-                let comment = "# all members need a release with this level";
-                text += &line(key::cluster::LEVEL, format!("{INIT_LEVEL}               {comment}"));
-                for addresses in &self.vips {
-                    text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
-                    text += &self.announce.to_toml();
-                    if self.by_subnet.contains(addresses) {
-                        text += &line(
-                            key::vip::FIND_INTERFACE,
-                            "true   # each node uses its interface with this subnet",
-                        );
-                    }
-                }
-            }
-        }
-        text
-    }
-
-    /// The checks for the cluster settings, or an empty text. They leave out what only applies to this host.
-    #[must_use]
-    pub fn shared_check(&self) -> String {
-        if !self.nginx {
-            return self.haproxy().into();
-        }
-        let url = self.shared_url().map(|url| text_line(key::check::URL, url));
-        format!("\n[[check]]\nkind = \"nginx\"\n{}{}", url.unwrap_or_default(), self.haproxy())
-    }
-
-    /// The `[[check]]` for HAProxy, or an empty text if it is not wanted.
-    fn haproxy(&self) -> &'static str {
-        if self.haproxy { HAPROXY_CHECK } else { "" }
-    }
-
-    /// The URL of the check as all nodes can use it. `None`: there is none, or it only applies to this host.
-    fn shared_url(&self) -> Option<String> {
-        let url = as_typed(self.nginx_url.as_deref()?, super::check_url).ok()?;
-        let (ip, text) = (url.address.ip(), url.text.expose());
-        let host = if ip.is_ipv6() { format!("[{ip}]") } else { ip.to_string() };
-        let own = (ip == self.listen.ip()).then(|| text.replacen(&host, NODE, 1));
-        if ip.is_loopback() { Some(text.to_owned()) } else { own.filter(|text| text.contains(NODE)) }
-    }
-
-    /// The `[[check]]` for nginx, or an empty text if it is not wanted.
-    fn nginx(&self) -> String {
-        if !self.nginx {
-            return String::new();
-        }
-        let mut text = String::from(
-            "\n# If this check fails, another node takes over the VIPs. To run it once: haclusterd check --run\n\
-             # Keys here apply to this host only, and override those in the cluster settings.\n\
-             [[check]]\nkind = \"nginx\"\n",
-        );
-        if let Some(pid) = &self.nginx_pid {
-            let _ = writeln!(text, "pid_file = {}", quoted(&pid.to_string_lossy()));
-        }
-        if let Some(url) = &self.nginx_url {
-            let _ = writeln!(text, "url = {}", quoted(url));
-        }
-        text
-    }
-}
-
-/// The check that a `[[check]]` with only `kind = "nginx"` stands for.
-fn nginx_check(settings: &str) -> Option<toml::Table> {
-    let check = named_check(settings, "nginx")?;
-    (check.get(key::check::KIND.name())?.as_str()? == "nginx").then_some(check)
-}
-
-fn named_check(settings: &str, name: &str) -> Option<toml::Table> {
-    let checks = ParsedSettings::of_text(settings).ok()?.checks();
-    checks.into_iter().find_map(|(own, check)| (own == name).then_some(check))
-}
+const VIP: &str = "\n[[vip]]\n";
 
 impl Config {
     /// The text of `[cluster]` and `[[vip]]`, which a joining node gets because they must be the same on every node.
@@ -224,7 +54,170 @@ pub fn vip_section(name: Option<&str>, addresses: &[IpNet], preempt: bool, delay
     [VIP, &name, &list(key::vip::ADDRESSES, addresses), &preemption(preempt, delay)].concat()
 }
 
-pub(super) fn preemption(preempt: bool, delay: Duration) -> String {
+fn timer_lines(Timers { advert, lease }: Timers) -> String {
+    text_line(key::cluster::ADVERT_INTERVAL, show(advert)) + &text_line(key::cluster::LEASE, show(lease))
+}
+
+/// Replaces the timers that [`Cluster::to_toml`] has written by their profile, if they have one.
+pub(super) fn with_profile(text: &str) -> String {
+    let mut text = text.to_owned();
+    for (name, timers) in profiles() {
+        text = text.replace(&timer_lines(timers), &text_line(key::cluster::PROFILE, name));
+    }
+    text
+}
+
+impl Cluster {
+    /// The table `[cluster]`.
+    pub(in crate::config) fn to_toml(&self) -> String {
+        let Cluster {
+            voters_max,
+            strict_pair,
+            pair_fallback,
+            yield_votes,
+            forget_after,
+            spread,
+            timers,
+            gateway,
+            strict_health,
+            release_if_all_failed,
+            managed_from,
+            level,
+        } = self;
+        let mut text = String::from("[cluster]\n") + &line(key::cluster::VOTERS_MAX, voters_max);
+        text += &timer_lines(*timers);
+        if *strict_pair {
+            text += &text_line(key::cluster::ON_MINORITY, "release");
+        }
+        if *pair_fallback {
+            text += &line(key::cluster::PAIR_FALLBACK, true);
+        }
+        if !yield_votes {
+            text += &line(key::cluster::YIELD_VOTES, false);
+        }
+        text.extend(forget_after.map(|time| text_line(key::cluster::FORGET_AFTER, show(time))));
+        if *spread {
+            text += &line(key::cluster::SPREAD, true);
+        }
+        if !strict_health {
+            text += &line(key::cluster::STRICT_HEALTH, false);
+        }
+        if *release_if_all_failed {
+            text += &text_line(key::cluster::ALL_FAILED, "release");
+        }
+        text.extend(gateway.map(|gateway| text_line(key::cluster::GATEWAY, gateway)));
+        text += &list(key::cluster::MANAGED_FROM, managed_from);
+        if let Some(level) = level {
+            text += &line(key::cluster::LEVEL, level);
+        }
+        text
+    }
+}
+
+/// A `[[vip]]` with the keys that every node must have.
+pub(super) fn shared_vip(vip: &Vip) -> String {
+    let Vip {
+        name,
+        addresses,
+        routes,
+        rules,
+        preempt,
+        stays_by_role,
+        preempt_delay,
+        announce_refresh,
+        finish,
+        finish_ports,
+        reset_delay,
+        balance,
+        announce,
+        placement,
+        find_interface,
+        real_prefix,
+        // Each host has its own: see `keep_local_keys`.
+        preempts_at_once: _,
+        has_own_interface: _,
+        has_own_routes: _,
+        has_own_rules: _,
+        priority: _,
+        interface: _,
+        notify: _,
+        // No key of a `[[vip]]` sets these.
+        id: _,
+        excluded: _,
+        virtual_mac: _,
+    } = vip;
+    // Without `dev`, a label depends on the interface of the VIP.
+    let shared = |address: &Address| match address.interface {
+        Some(_) => address.to_string(),
+        None => address.net.to_string(),
+    };
+    [
+        VIP.into(),
+        text_line(key::vip::NAME, name),
+        list(key::vip::ADDRESSES, addresses.iter().map(shared)),
+        list(key::vip::ROUTES, routes.iter().map(|route| &route.text)),
+        list(key::vip::RULES, rules.iter().map(|rule| &rule.text)),
+        preemption(*preempt || *stays_by_role, *preempt_delay),
+        if *preempt && placement.role.is_some() && preempt_delay.is_zero() {
+            line(key::vip::PREEMPT, true)
+        } else {
+            String::new()
+        },
+        text_line(key::vip::ANNOUNCE_REFRESH, show(announce_refresh.unwrap_or_default())),
+        finish.map(|time| text_line(key::vip::FINISH, show(time))).unwrap_or_default(),
+        finish_ports
+            .as_ref()
+            .map(|ports| line(key::vip::FINISH_PORTS, format!("{:?}", Vec::from_iter(ports))))
+            .unwrap_or_default(),
+        reset_delay.map(|delay| text_line(key::vip::RESET_DELAY, show(delay))).unwrap_or_default(),
+        balanced(balance),
+        announce.to_toml(),
+        placement.to_toml(),
+        if *real_prefix { line(key::vip::REAL_PREFIX, true) } else { String::new() },
+        if *find_interface { line(key::vip::FIND_INTERFACE, true) } else { String::new() },
+    ]
+    .concat()
+}
+
+impl Announce {
+    /// The line for a `[[vip]]`. Empty for the default.
+    #[must_use]
+    pub fn to_toml(self) -> String {
+        match self {
+            Announce::Arp => String::new(),
+            Announce::NoCloud => text_line(key::vip::CLOUD, "none"),
+            Announce::Cloud(cloud) => text_line(key::vip::CLOUD, cloud.as_str()),
+            Announce::Bgp => text_line(key::vip::ANNOUNCE, "bgp"),
+        }
+    }
+}
+
+impl Placement {
+    /// A line of TOML for each key that is set.
+    #[must_use]
+    pub fn to_toml(&self) -> String {
+        let Placement { checks, role, prefer, only } = self;
+        let mut text = String::new();
+        if let Some(checks) = checks {
+            let entries: Vec<String> = checks.iter().map(entry).collect();
+            text += &line(key::vip::CHECKS, format!("[{}]", entries.join(", ")));
+        }
+        text.extend(role.as_ref().map(|role| text_line(key::vip::ROLE, role)));
+        text + &list(key::vip::PREFER, prefer) + &list(key::vip::ONLY, only)
+    }
+}
+
+/// An entry of `checks`.
+fn entry(Track { check, weight, reverse }: &Track) -> String {
+    if weight.is_none() && reverse.is_none() {
+        return quoted(check);
+    }
+    let weight = weight.map(|weight| format!(", weight = {weight}")).unwrap_or_default();
+    let reverse = reverse.map(|reverse| format!(", reverse = {reverse}")).unwrap_or_default();
+    format!("{{ check = {}{weight}{reverse} }}", quoted(check))
+}
+
+fn preemption(preempt: bool, delay: Duration) -> String {
     let text = if preempt { String::new() } else { line(key::vip::PREEMPT, false) };
     if delay.is_zero() { text } else { text + &text_line(key::vip::PREEMPT_DELAY, show(delay)) }
 }
@@ -234,7 +227,7 @@ pub(super) fn balanced(ports: &[u16]) -> String {
 }
 
 /// `key = ["…", "…"]`, or nothing for an empty list.
-pub(super) fn list(key: &KeySpec, all: impl IntoIterator<Item = impl ToString>) -> String {
+fn list(key: &KeySpec, all: impl IntoIterator<Item = impl ToString>) -> String {
     let all: Vec<String> = all.into_iter().map(|one| quoted(&one.to_string())).collect();
     if all.is_empty() { String::new() } else { line(key, format!("[{}]", all.join(", "))) }
 }
@@ -255,126 +248,15 @@ pub(super) fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Kind;
-    use std::path::Path;
-
-    fn new_node() -> NewNode {
-        NewNode {
-            by_subnet: Vec::new(),
-            name: "lb1".into(),
-            listen: "10.0.0.11:7946".parse().unwrap(),
-            second_listen: None,
-            role: Role::Member,
-            priority: Priority(150),
-            interface: Some("eth0".into()),
-            vips: vec![vec!["10.0.0.100/24".parse().unwrap(), "fd00::100/64".parse().unwrap()]],
-            balance: vec![80, 443],
-            announce: Announce::Arp,
-            nginx: true,
-            nginx_pid: Some("/run/nginx \"odd\".pid".into()),
-            nginx_url: Some("http://127.0.0.1/".into()),
-            haproxy: false,
-            seeds: vec!["10.0.0.12:7946".parse().unwrap()],
-        }
-    }
 
     fn parse(text: &str) -> Config {
-        Config::parse(text, Path::new("t.toml")).unwrap()
-    }
-
-    #[test]
-    fn written_file_is_valid_and_has_the_options() {
-        let config = parse(&new_node().to_toml(None));
-        assert_eq!(config.node.priority, Priority(150));
-        assert_eq!(config.vips[0].addresses.len(), 2);
-        let Kind::Nginx(nginx) = &config.checks[0].kind else { panic!("{:?}", config.checks) };
-        assert_eq!(nginx.pid_file.as_deref(), Some(Path::new("/run/nginx \"odd\".pid")));
-    }
-
-    #[test]
-    fn joining_node_gets_routes_and_addresses_with_own_interface() {
-        let first = parse(
-            "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n[[vip]]\nlabel = 'eth0:v'\n\
-             addresses = ['10.0.0.100/24', '10.1.0.100/24 dev eth1 label eth1:v']\n\
-             routes = ['default via 10.1.0.1 table 9']\nrules = ['from 10.1.0.100 table 9']",
-        );
-        let joined = parse(
-            &NewNode { interface: Some("ens3".into()), ..new_node() }.to_toml(Some(&first.shared_toml())),
-        );
-        let shown = |config: &Config| config.vips[0].all().map(ToString::to_string).collect::<Vec<_>>();
-        assert_eq!(shown(&joined), ["10.0.0.100/24", "10.1.0.100/24 dev eth1 label eth1:v"]);
-        assert_eq!(
-            (&joined.vips[0].routes, &joined.vips[0].rules),
-            (&first.vips[0].routes, &first.vips[0].rules)
-        );
-        assert_eq!(joined.digest(), first.digest());
-    }
-
-    #[test]
-    fn joining_node_gets_the_same_vips_and_timers() {
-        let first = parse(&new_node().to_toml(None));
-        let joined = parse(&NewNode { name: "lb2".into(), ..new_node() }.to_toml(Some(&first.shared_toml())));
-        assert_eq!((joined.vips, joined.cluster), (first.vips.clone(), first.cluster.clone()));
-    }
-
-    #[test]
-    fn file_only_has_the_check_if_the_settings_lack_a_part_of_it() {
-        for (pid, url, is_in_file) in [
-            (None, None, false),
-            (None, Some("http://127.0.0.1/up"), false),
-            (None, Some("http://10.0.0.11/up"), false),
-            (None, Some("http://172.17.0.2/up"), true),
-            (Some("/run/n.pid"), None, true),
-        ] {
-            let new =
-                NewNode { nginx_pid: pid.map(Into::into), nginx_url: url.map(Into::into), ..new_node() };
-            assert_eq!(new.to_toml_beside(None, &new.shared_check()).contains("[[check]]"), is_in_file);
-            assert!(new.to_toml_beside(None, "").contains("[[check]]"));
-        }
-    }
-
-    #[test]
-    fn first_file_has_the_same_vips_as_the_first_settings() {
-        for (nginx, haproxy) in [(false, false), (true, false), (false, true), (true, true)] {
-            let plain = NewNode { nginx_pid: None, nginx_url: None, balance: Vec::new(), ..new_node() };
-            let node = NewNode { nginx, haproxy, ..plain };
-            let config = parse(&node.to_toml(None));
-            let file = node.to_toml_beside(None, &config.first_settings(&node.shared_check()));
-
-            assert_eq!(parse(&file).vips, config.vips, "{file}");
-            assert_eq!(config.finish(&config.vips[0]).is_zero(), !nginx && !haproxy, "{file}");
-        }
-    }
-
-    #[test]
-    fn file_repeats_no_key_of_the_shared_check() {
-        let text = new_node().to_toml_beside(None, &(new_node().shared_check() + "body = 'up'"));
-        assert!(text.contains("pid_file") && !text.contains("url"), "{text}");
-    }
-
-    #[test]
-    fn haproxy_is_checked_by_the_cluster_settings_and_finishes_its_connections() {
-        let node = NewNode { nginx: false, haproxy: true, balance: Vec::new(), ..new_node() };
-        let text = parse(&node.to_toml(None)).first_settings(&node.shared_check());
-        let file = node.to_toml_beside(None, &text);
-        assert!(!file.contains("[[check]]"), "{file}");
-
-        let settings = haclusterd_proto::settings::Settings { version: 1, text };
-        let config = Config::parse_with(&file, Path::new("h.toml"), Some(&settings)).unwrap();
-        assert!(config.is_proxy(&config.vips[0]) && !config.finish(&config.vips[0]).is_zero());
-        assert!(config.checks[0].kind.needs_nonlocal_bind());
+        Config::parse(text, "t.toml".as_ref()).unwrap()
     }
 
     #[test]
     fn first_settings_have_the_level_although_the_file_lacks_it() {
         let config = parse("[node]\nname = 'lb1'\nlisten = '10.0.0.11'");
         assert!(config.first_settings("").contains("level = 2\n"));
-    }
-
-    #[test]
-    fn profile_can_be_changed_in_the_file_of_a_joined_node() {
-        let joined = new_node().to_toml(Some(&parse(&new_node().to_toml(None)).shared_toml()));
-        assert_eq!(parse(&joined.replace("\"lan\"", "\"fast\"")).cluster.timers.lease.as_millis(), 150);
     }
 
     #[test]

@@ -3,10 +3,10 @@
 use crate::config::error::Problems;
 use crate::config::key::{self, Flag, KeySpec, Scope};
 use crate::config::parse::values::show;
-use crate::config::parse::{parsed, settled, syntax};
+use crate::config::parse::{parsed, place, settled, syntax};
 use crate::config::proxies::USUAL_FINISH;
 use crate::config::write::shared_vip;
-use crate::config::{Address, Cluster, ConfigError, ParsedSettings, Vip, place};
+use crate::config::{Address, Cluster, ConfigError, ParsedSettings, Vip};
 use haclusterd_proto::VipId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,8 +1,9 @@
 //! Parses `[[check]]`.
 
+use super::kinds::{BGP, Place};
 use super::section::Section;
 use super::types::text;
-use crate::config::check::{BGP, Check, Kind, Place};
+use crate::config::check::{Check, Kind};
 use crate::config::error::{Fault, Problems};
 use crate::config::key;
 use haclusterd_proto::member::MAX_CHECKS;

@@ -4,9 +4,9 @@ use super::section::Section;
 use super::types::texts;
 use super::values::vip_name;
 use crate::config::error::{Fault, Problems};
-use crate::config::hooks::Instance;
 use crate::config::hooks::{
-    AlertFormat, Deed, Fifo, Group, Hook, Login, Mail, Notify, Proxy, Security, Setup, Webhook,
+    AlertFormat, Deed, Fifo, Group, Hook, Instance, Login, Mail, Notify, Proxy, Security, Setup, Webhook,
+    known_vip,
 };
 use crate::config::key::{self, KeySpec};
 
@@ -16,7 +16,7 @@ const MAX_HOOKS: usize = 16;
 const SMTPS_PORT: u16 = 465;
 
 /// The `notify…` keys of a VIP, virtual router or group.
-pub(in crate::config) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify {
+pub(super) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify {
     Notify {
         master: s.read(problems, key::vip::NOTIFY_MASTER),
         backup: s.read(problems, key::vip::NOTIFY_BACKUP),
@@ -232,18 +232,6 @@ pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Optio
     let (host, port) = server?;
     let security = security.unwrap_or(if port == SMTPS_PORT { Security::Tls } else { Security::Starttls });
     Some(Mail { host, port, security, from: from?, to: to?, hello, router_id, login, alerts, timeout })
-}
-
-pub(in crate::config) fn known_vip(vip: &str, known: &[String]) -> Result<String, Fault> {
-    let all: Vec<&str> = known.iter().map(String::as_str).collect();
-    if all.contains(&vip) {
-        return Ok(vip.to_owned());
-    }
-    let remedy = match keepalived_conf::nearest(vip, &all) {
-        Some(near) => format!("did you mean {near}?"),
-        None => "use the name of a [[vip]] or [[vrrp]]".into(),
-    };
-    Err(Fault::new(format!("no VIP is named {vip}"), remedy))
 }
 
 #[cfg(test)]

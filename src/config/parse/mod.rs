@@ -1,10 +1,15 @@
 //! Parses the configuration file table by table. Reports all mistakes at once.
 
 mod check;
+mod cluster;
 pub(in crate::config) mod hmac;
 pub mod hooks;
 pub(super) mod inherit;
+pub mod key;
+pub mod kinds;
+mod node;
 pub(super) mod parsed;
+pub mod place;
 pub mod placement;
 pub mod routing;
 pub mod section;
@@ -17,15 +22,16 @@ mod typed_tests;
 pub mod types;
 pub mod url;
 pub mod values;
+mod vip;
 pub mod vrrp;
 pub(super) mod webhook;
 
 use super::error::{ConfigError, Fault, Problems};
-use super::key::{self, Scope};
-use super::{Announce, Config, Copies, Node, Vip, Web, cluster, node, vip};
+use super::{Announce, Config, Copies, Node, Vip, Web};
 use haclusterd_proto::Role;
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{MAX_ADDRESSES, MAX_VIPS};
+use key::Scope;
 use parsed::ParsedSettings;
 use section::Section;
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@ use crate::config::error::{Fault, Problems};
 use crate::config::{Placement, key};
 
 /// The names need not exist: other nodes may have the checks, and the nodes may join later.
-pub(in crate::config) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Placement {
+pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Placement {
     let checks = section.read(problems, key::vip::CHECKS);
     let role = section.read(problems, key::vip::ROLE);
     let prefer = section.read(problems, key::vip::PREFER).unwrap_or_default();
@@ -28,4 +28,12 @@ pub(in crate::config) fn read(section: &mut Section<'_>, problems: &mut Problems
         section.report(problems, key::vip::PREFER, fault);
     }
     placement
+}
+
+impl Placement {
+    /// The names in `prefer` and `only`, each with its key.
+    pub fn named_nodes(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let preferred = self.prefer.iter().map(|name| (key::vip::PREFER.name(), name));
+        preferred.chain(self.only.iter().map(|name| (key::vip::ONLY.name(), name)))
+    }
 }

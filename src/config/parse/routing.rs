@@ -12,7 +12,7 @@ pub(in crate::config) const MAX_ENTRIES: usize = 64;
 
 /// Reads both keys into `vip`. `is_also_vip`: this is a virtual router with the addresses of a `[[vip]]`, whose routes and
 /// rules it may repeat.
-pub(in crate::config) fn read(
+pub(super) fn read(
     section: &mut Section<'_>,
     problems: &mut Problems<'_>,
     seen: &mut Seen,

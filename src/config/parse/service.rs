@@ -76,7 +76,7 @@ pub(super) fn ipvs(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Ipvs 
 }
 
 /// The ports of `balance`, sorted. `vip`: the rest of this table, if it is valid. `earlier`: the VIPs above it.
-pub(in crate::config) fn balance(
+pub(super) fn balance(
     s: &mut Section<'_>,
     problems: &mut Problems<'_>,
     vip: Option<&Vip>,

@@ -1,15 +1,14 @@
 //! Reads the cluster settings for one node.
 
 use super::parsed::{self, ParsedSettings};
-use super::{Problems, Section, Seen, check, hooks, routing, shared, syntax, vips};
+use super::{Problems, Section, Seen, check, cluster, hooks, routing, shared, syntax, vips};
 use crate::config::hooks::Notify;
-use crate::config::node::any_node;
-use crate::config::vip::keep_local_keys;
-use crate::config::{Cluster, ConfigError, Copies, Node, Vip, cluster, key};
-use haclusterd_proto::VipId;
+use crate::config::{Address, Cluster, ConfigError, Copies, Node, Vip, key};
 use haclusterd_proto::settings::Settings;
+use haclusterd_proto::{Priority, Role, VipId};
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
 pub(super) struct ClusterSettings<'t> {
@@ -125,12 +124,57 @@ fn only_interface(own: &[Vip]) -> Option<String> {
     all.all(|other| other == first).then(|| first.clone())
 }
 
+/// Copies the keys of this host from `own`, a VIP of the node's file, into a VIP of the cluster settings.
+fn keep_local_keys(vip: &mut Vip, own: &Vip) {
+    if !vip.announce.is_routed() && !own.announce.is_routed() {
+        if own.has_own_interface {
+            vip.interface.clone_from(&own.interface);
+            vip.has_own_interface = true;
+        }
+        for address in &mut vip.addresses {
+            if let Some(own) = own.addresses.iter().find(|own| own.ip() == address.ip() && own.is_placed()) {
+                *address = Address { net: address.net, ..own.clone() };
+            }
+        }
+    }
+    if own.has_own_routes {
+        vip.routes.clone_from(&own.routes);
+        vip.has_own_routes = true;
+    }
+    if own.has_own_rules {
+        vip.rules.clone_from(&own.rules);
+        vip.has_own_rules = true;
+    }
+    // Settings that are made from a file leave a delay of zero out.
+    vip.preempts_at_once |= own.preempts_at_once;
+    vip.priority = own.priority;
+    vip.notify = Notify { alert: vip.notify.alert || own.notify.alert, ..own.notify.clone() };
+}
+
+/// A node that fits all settings: no VIP can have its address, and a witness needs no interface.
+fn any_node() -> Node {
+    Node {
+        name: String::new(),
+        listen: (Ipv4Addr::UNSPECIFIED, 0).into(),
+        second_listen: None,
+        role: Role::Witness,
+        priority: Priority::DEFAULT,
+        interface: None,
+        seeds: Vec::new(),
+        seed_names: Vec::new(),
+        token_file: None,
+        dscp: 0,
+        notify_wait: None,
+        realtime: false,
+        track_connections: false,
+        cloud_token_file: PathBuf::new(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Config;
-    use haclusterd_proto::Priority;
-    use std::path::Path;
 
     const NODE: &str = "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";
 

@@ -2,6 +2,7 @@
 
 use crate::config::cluster::INIT_LEVEL;
 use crate::config::error::Fault;
+use crate::config::interfaces::is_interface_name;
 use crate::config::secret::Secret;
 use crate::config::{DEFAULT_PORT, StatusSet};
 use crate::engine::routers::UnicastPeer;
@@ -19,8 +20,6 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Maximum length of an interface name in the kernel: `IFNAMSIZ` without the final zero byte.
-const MAX_INTERFACE: usize = 15;
 /// Maximum length of the name of a VIP, group or hook.
 const MAX_NAME: usize = 63;
 /// Maximum length of a text or of a word in a command, in bytes.
@@ -56,10 +55,9 @@ pub fn priority(text: &str) -> Result<Priority, Fault> {
 }
 
 pub fn interface(text: &str) -> Result<String, Fault> {
-    let legal = |c: char| !c.is_whitespace() && !c.is_control() && c != '/' && c != ':';
-    let ok =
-        (1..=MAX_INTERFACE).contains(&text.len()) && text.chars().all(legal) && text != "." && text != "..";
-    ok.then(|| text.to_owned()).ok_or_else(|| Fault::expected("an interface name such as eth0", text))
+    is_interface_name(text)
+        .then(|| text.to_owned())
+        .ok_or_else(|| Fault::expected("an interface name such as eth0", text))
 }
 
 /// IP address and UDP port of a node. Without a port, [`DEFAULT_PORT`].

@@ -1,11 +1,11 @@
 //! Parses `[[vrrp]]`.
 
 use super::section::Section;
-use super::{MAX_NODE_ADDRESSES, Seen};
+use super::{MAX_NODE_ADDRESSES, Seen, vip};
 use crate::config::error::{Fault, Problems};
 use crate::config::key::{self, KeySpec};
 use crate::config::vrrp::have_other_peers;
-use crate::config::{Address, Node, Vip, VirtualMac, Vrrp, vip};
+use crate::config::{Address, Node, Vip, VirtualMac, Vrrp};
 use crate::engine::vrrp::{ADDRESS_OWNER, Version};
 use haclusterd_proto::VipId;
 use haclusterd_proto::vrrp::{Centis, Seconds, Vrid};

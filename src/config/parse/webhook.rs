@@ -50,3 +50,11 @@ pub fn proxy(text: &str) -> Result<Proxy, Fault> {
     }
     Err(Fault::new("expected an HTTP proxy", "write \"http://[USER:PASSWORD@]HOST:PORT\" or \"none\""))
 }
+
+impl Proxy {
+    /// Returns `None` if the text is not a valid value of the key `proxy`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Proxy> {
+        proxy(text).ok()
+    }
+}

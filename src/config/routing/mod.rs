@@ -8,6 +8,7 @@ mod table;
 pub use route::{Hop, Position, Preference, Route, RouteKind};
 pub use rule::{Action, Rule};
 
+use super::interfaces::is_interface_name;
 use ipnet::IpNet;
 use std::net::IpAddr;
 use std::str::{FromStr, SplitWhitespace};
@@ -72,8 +73,10 @@ impl<'t> Words<'t> {
 
     fn interface(&mut self, word: &str) -> Result<String, String> {
         let name = self.value(word)?;
-        super::parse::values::interface(name)
-            .map_err(|_| format!("expected an interface name after {word}, got {name}"))
+        if !is_interface_name(name) {
+            return Err(format!("expected an interface name after {word}, got {name}"));
+        }
+        Ok(name.to_owned())
     }
 }
 

@@ -8,9 +8,10 @@ mod setup;
 mod tell;
 mod vrrp;
 
+use crate::config::parse::place;
 use crate::config::parse::routing::MAX_ENTRIES;
 use crate::config::parse::values::show;
-use crate::config::{Config, key, place, routing};
+use crate::config::{Config, key, routing};
 use ipnet::IpNet;
 use keepalived_conf::model::{Address, Command, Instance, Model, RoutingEntry};
 use keepalived_conf::{At, Findings, Kind};

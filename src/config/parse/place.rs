@@ -1,57 +1,11 @@
-//! An address with its interface and label, as iproute2 writes them: `IP[/LENGTH] [dev INTERFACE] [label LABEL]`.
+//! Parses an address with its interface and label, as iproute2 writes them: `IP[/LENGTH] [dev INTERFACE] [label LABEL]`.
 
-use super::error::Fault;
-use super::parse::values::{interface, router_address};
-use ipnet::IpNet;
-use std::fmt;
-use std::net::IpAddr;
+use super::values::{interface, router_address};
+use crate::config::{Address, Fault};
 
 /// Maximum length of a label in the kernel: `IFNAMSIZ` without the final zero byte.
 const MAX_LABEL: usize = 15;
 const FORM: &str = "write IP[/LENGTH] [dev INTERFACE] [label LABEL]";
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Address {
-    pub net: IpNet,
-    /// `None`: the interface of the VIP.
-    pub interface: Option<String>,
-    /// IPv4 only.
-    pub label: Option<String>,
-}
-
-/// Whether it is an IPv6 address that only has a meaning on its link.
-#[must_use]
-pub fn is_link_local(ip: IpAddr) -> bool {
-    matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
-}
-
-impl Address {
-    /// See [`is_link_local`].
-    #[must_use]
-    pub fn is_link_local(&self) -> bool {
-        is_link_local(self.ip())
-    }
-
-    #[must_use]
-    pub fn ip(&self) -> IpAddr {
-        self.net.addr()
-    }
-
-    /// Whether it has `dev` or a label.
-    #[must_use]
-    pub fn is_placed(&self) -> bool {
-        self.interface.is_some() || self.label.is_some()
-    }
-}
-
-/// As in the configuration file.
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.net)?;
-        self.interface.iter().try_for_each(|dev| write!(f, " dev {dev}"))?;
-        self.label.iter().try_for_each(|label| write!(f, " label {label}"))
-    }
-}
 
 /// Parses an entry of `addresses`.
 pub(in crate::config) fn address(text: &str) -> Result<Address, Fault> {
@@ -78,7 +32,7 @@ pub(in crate::config) fn address(text: &str) -> Result<Address, Fault> {
 }
 
 /// The label, if it is valid. Unlike iproute2, the kernel and keepalived do not require that it begins with the interface name.
-pub(super) fn checked_label(label: &str) -> Result<String, Fault> {
+pub(in crate::config) fn checked_label(label: &str) -> Result<String, Fault> {
     let ok = (1..=MAX_LABEL).contains(&label.len()) && label.bytes().all(|byte| byte.is_ascii_graphic());
     ok.then(|| label.to_owned())
         .ok_or_else(|| Fault::expected("a label of up to 15 characters, such as eth0:vip", label))

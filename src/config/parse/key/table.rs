@@ -14,10 +14,10 @@ use crate::config::hooks::{AlertFormat, Headers, Program, Proxy, Security, Webho
 use crate::config::parse::types::*;
 use crate::config::parse::url::{check_url, webhook_url};
 use crate::config::parse::values::*;
-use crate::config::parse::{hmac, track, webhook};
+use crate::config::parse::{hmac, place, track, webhook};
 use crate::config::secret;
 use crate::config::service::Scheduling;
-use crate::config::{Address, Announce, Method, Seed, StatusSet, Url, place};
+use crate::config::{Address, Announce, Method, Seed, StatusSet, Url};
 use crate::engine::health::{Initial, Track};
 use crate::engine::routers::UnicastPeer;
 use crate::engine::time::{MAX_LEASE, MIN_LEASE, Timers};

@@ -5,7 +5,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use super::{Config, Fault};
+use crate::config::{Config, Fault};
 use haclusterd_proto::Level;
 use std::ops::Deref;
 pub use table::*;
@@ -109,6 +109,15 @@ pub fn file_wins(name: &str) -> bool {
 /// The names of the keys that have the flag, in any table.
 pub fn names_with(flag: Flag) -> impl Iterator<Item = &'static str> {
     all().filter(move |key| key.is(flag)).map(KeySpec::name)
+}
+
+impl Config {
+    /// The first key whose new value needs a restart, because it is in the cluster document, the socket is bound to it, or
+    /// voters have granted leases by it. `None`: the daemon can apply `new` while it runs.
+    #[must_use]
+    pub fn needs_restart(&self, new: &Config) -> Option<&'static str> {
+        all().find(|key| key.needs_restart(self, new)).map(KeySpec::path)
+    }
 }
 
 impl<T> Key<Parser<T>> {
