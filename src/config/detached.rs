@@ -1,8 +1,7 @@
-//! Hooks, checks and notify programs that belong to no VIP, for example after a VIP was renamed, and VIPs without a check.
+//! Hooks that belong to no VIP, for example after a VIP was renamed, and VIPs without a check.
 
-use super::hooks::{Notify, known_vip};
-use super::{Config, cluster_and_vips, counterparts};
-use haclusterd_proto::Role;
+use super::Config;
+use super::hooks::known_vip;
 
 impl Config {
     /// Warnings about hooks that name a VIP which does not exist. The cluster settings may add it later.
@@ -45,39 +44,5 @@ impl Config {
             "no check counts for {}{more}, so it stays on a host whose service has failed; {remedy}",
             first.name
         ))
-    }
-
-    /// Notes about checks that count for no VIP, and about notify programs in `file` whose VIP is gone.
-    #[must_use]
-    pub fn unused_parts(&self, file: &str) -> Vec<String> {
-        let mut notes = Vec::new();
-        if self.node.role == Role::Witness || self.vips.is_empty() {
-            return notes;
-        }
-        for name in self.checks.iter().map(|check| &check.name) {
-            let counts_for_vip = self.vips.iter().any(|vip| {
-                vip.placement.counts(name)
-                    || self.checks_of(vip).iter().flatten().any(|track| track.check == *name)
-            });
-            let counts_for_router = self.instances().any(|router| {
-                router.track.as_ref().is_none_or(|all| all.iter().any(|track| track.check == *name))
-            });
-            if !counts_for_vip && !counts_for_router {
-                notes.push(format!(
-                    "check {name} counts for no VIP; add it to a VIP's `checks`, or remove it"
-                ));
-            }
-        }
-        let own = cluster_and_vips(file, "".as_ref()).map(|(_, vips)| vips).unwrap_or_default();
-        let used = counterparts(&self.vips, &own);
-        for (at, vip) in own.iter().enumerate() {
-            if vip.notify != Notify::default() && !used.contains(&Some(at)) {
-                notes.push(format!(
-                    "the notify programs of {} never run, because no VIP has its addresses; correct the file",
-                    vip.name
-                ));
-            }
-        }
-        notes
     }
 }

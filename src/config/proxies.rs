@@ -87,6 +87,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::settings::level;
     use std::path::Path;
 
     fn config(cluster: &str, vip: &str, check: &str) -> Config {
@@ -160,8 +161,7 @@ mod tests {
 
     #[test]
     fn only_a_written_key_needs_a_level() {
-        let level =
-            |vip| super::super::level::of_settings(&config("", vip, "kind = 'nginx'").shared_toml()).level.0;
+        let level = |vip| level::of_settings(&config("", vip, "kind = 'nginx'").shared_toml()).level.0;
         assert_eq!([level(""), level("reset_delay = '3s'"), level("finish_ports = []")], [5, 5, 6]);
     }
 }

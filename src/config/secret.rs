@@ -189,8 +189,9 @@ fn names_secret(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::show::Sources;
-    use crate::config::{Config, ConfigError, settle};
+    use crate::config::settings::settle;
+    use crate::config::settings::show::Sources;
+    use crate::config::{Config, ConfigError};
 
     const NODE: &str = "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'eth0'\n";
 

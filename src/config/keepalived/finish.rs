@@ -1,7 +1,8 @@
 //! Writes the haclusterd.toml of `haclusterd migrate --finish`, from the text that a migrated host runs.
 
 use crate::config::file::set_node_key;
-use crate::config::{Config, key, settle};
+use crate::config::settings::settle;
+use crate::config::{Config, key};
 use toml_edit::{Array, ArrayOfTables, Item, Table, value};
 
 /// Begins such a file, so that a repeated command knows that it may replace it.

@@ -2,6 +2,7 @@
 
 mod defaults;
 mod finish;
+pub(super) mod source;
 mod write;
 
 pub(crate) use defaults::scripts_that_keepalived_drops;
@@ -36,7 +37,7 @@ pub fn load(
 }
 
 /// Like [`load`], but with a VIP of the cluster for each instance or sync group.
-pub(super) fn load_as_member(
+fn load_as_member(
     path: &Path,
     id: &str,
     node: &Node,

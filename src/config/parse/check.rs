@@ -10,7 +10,11 @@ use haclusterd_proto::member::MAX_CHECKS;
 use std::net::SocketAddr;
 
 /// `needs_bgp`: adds a check of the kind `bgp` if there is none.
-pub(super) fn checks(file: &mut Section<'_>, problems: &mut Problems<'_>, needs_bgp: bool) -> Vec<Check> {
+pub(in crate::config) fn checks(
+    file: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    needs_bgp: bool,
+) -> Vec<Check> {
     let mut checks: Vec<Check> = Vec::new();
     for mut section in file.tables(problems, key::root::CHECK) {
         let Some(check) = check(&mut section, problems, None) else { continue };

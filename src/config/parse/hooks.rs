@@ -28,7 +28,7 @@ pub(super) fn notify(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Notify
     }
 }
 
-pub(super) fn groups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Group> {
+pub(in crate::config) fn groups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for mut s in file.tables(problems, key::root::GROUP) {
         let name = s.require(problems, key::group::NAME);
@@ -45,7 +45,7 @@ pub(super) fn groups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec
     groups
 }
 
-pub(super) fn instances(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Instance> {
+pub(in crate::config) fn instances(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Instance> {
     let mut instances: Vec<Instance> = Vec::new();
     for mut s in file.tables(problems, key::root::INSTANCE) {
         let name = s.require(problems, key::instance::NAME);
@@ -65,7 +65,7 @@ pub(super) fn instances(file: &mut Section<'_>, problems: &mut Problems<'_>) -> 
     instances
 }
 
-pub(super) fn fifo(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Fifo> {
+pub(in crate::config) fn fifo(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Fifo> {
     let mut s = file.optional_table(problems, key::root::NOTIFY)?;
     let path = s.require(problems, key::notify::FIFO);
     let script = s.read(problems, key::notify::FIFO_SCRIPT);
@@ -74,7 +74,7 @@ pub(super) fn fifo(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Optio
     Some(Fifo { path: path?, script, user })
 }
 
-pub(super) fn setups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Setup> {
+pub(in crate::config) fn setups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec<Setup> {
     let mut setups = Vec::new();
     for mut s in file.tables(problems, key::root::SETUP) {
         let (start, stop) = (s.read(problems, key::setup::START), s.read(problems, key::setup::STOP));
@@ -90,7 +90,7 @@ pub(super) fn setups(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Vec
 }
 
 /// `vips` are the names that a hook may use. `None`: any, because the cluster settings may add VIPs later.
-pub(super) fn hooks(
+pub(in crate::config) fn hooks(
     file: &mut Section<'_>,
     problems: &mut Problems<'_>,
     vips: Option<&[String]>,
@@ -99,7 +99,7 @@ pub(super) fn hooks(
 }
 
 /// Reports the mistakes in the hooks of the cluster settings. These may leave the URL to the nodes' files.
-pub(super) fn shared_hooks(settings: &mut Section<'_>, problems: &mut Problems<'_>) {
+pub(in crate::config) fn shared_hooks(settings: &mut Section<'_>, problems: &mut Problems<'_>) {
     read_hooks(settings, problems, None, false);
 }
 
@@ -217,7 +217,7 @@ fn login(s: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Login> {
     Some(Login { username: username?, password: password? })
 }
 
-pub(super) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Mail> {
+pub(in crate::config) fn mail(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Mail> {
     let mut s = file.optional_table(problems, key::root::MAIL)?;
     let server = s.require(problems, key::mail::SERVER);
     let security = s.read(problems, key::mail::TLS);

@@ -1,21 +1,17 @@
-//! Parses the configuration file table by table. Reports all mistakes at once.
+//! Parses the tables of a file or of the cluster settings. A reader reports each mistake, and goes on.
 
-mod check;
-mod cluster;
-pub(in crate::config) mod hmac;
+pub mod check;
+pub mod cluster;
+pub mod hmac;
 pub mod hooks;
-pub(super) mod inherit;
 pub mod key;
 pub mod kinds;
-mod node;
-pub(super) mod parsed;
+pub mod node;
 pub mod place;
-pub mod placement;
+mod placement;
 pub mod routing;
 pub mod section;
 pub mod service;
-pub(super) mod settled;
-pub(super) mod shared;
 pub mod track;
 #[cfg(test)]
 mod typed_tests;
@@ -24,15 +20,12 @@ pub mod url;
 pub mod values;
 mod vip;
 pub mod vrrp;
-pub(super) mod webhook;
+mod webhook;
 
 use super::error::{ConfigError, Fault, Problems};
-use super::{Announce, Config, Copies, Node, Vip, Web};
-use haclusterd_proto::Role;
+use super::{Node, Vip, Web};
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{MAX_ADDRESSES, MAX_VIPS};
-use key::Scope;
-use parsed::ParsedSettings;
 use section::Section;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,103 +39,6 @@ pub(super) const MAX_NODE_ADDRESSES: usize = 1024;
 const _: () = assert!(MAX_NODE_ADDRESSES <= MAX_ADDRESSES);
 /// Maximum number of addresses that clouds move. Each needs its own calls.
 const MAX_CLOUD_ADDRESSES: usize = 64;
-
-/// See [`Config::parse_with`].
-pub(super) fn config(
-    source: &str,
-    path: &Path,
-    settings: Option<&ParsedSettings<'_>>,
-    past: &Copies,
-) -> Result<Config, ConfigError> {
-    let mut problems = Problems::new(source, path);
-    let root = syntax(source, path)?;
-    let mut file = Section::of_file(&root);
-    let node = node::read(&mut file.table(&mut problems, key::root::NODE), &mut problems);
-    let mut cluster = cluster::read(&mut file.table(&mut problems, key::root::CLUSTER), &mut problems);
-    let mut seen = node.as_ref().map(Seen::new).unwrap_or_default();
-    let mut vips = vips(&mut file, &mut problems, node.as_ref(), &mut seen);
-    let (mut shared_tables, mut withheld) = (DeTable::new(), Vec::new());
-    let mut copies = Copies::default();
-    let mut vip_instances = hooks::instances(&mut file, &mut problems);
-    if let Some((settings, node)) = settings.zip(node.as_ref()) {
-        let shared = settled::read(settings, node, &vips, &super::programs_beside(path), past)?;
-        // The settings may have another name for a VIP than the file.
-        for instance in &mut vip_instances {
-            let id = vips.iter().find(|own| own.name == instance.vip).map(|own| own.id);
-            if let Some(vip) = shared.vips.iter().find(|vip| Some(vip.id) == id) {
-                instance.vip.clone_from(&vip.name);
-            }
-        }
-        (cluster, vips, seen) = (Some(shared.cluster), shared.vips, shared.seen);
-        (shared_tables, withheld, copies) = (shared.tables, shared.withheld, shared.copies);
-    }
-    let routers = vrrp::routers(&mut file, &mut problems, node.as_ref(), &mut seen);
-    let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
-    let needs_bgp = is_member && vips.iter().any(|vip| vip.announce == Announce::Bgp);
-    let (merged, mut lacks) = shared::merge(&root, &shared_tables, !is_member, past, &mut copies);
-    let mut merged = Section::of_file(&merged);
-    // These are read from `merged`.
-    for table in key::root::ALL.iter().filter(|table| table.scope() == Scope::HostOverrides) {
-        file.mark_known(table);
-    }
-    file.mark_known(key::root::NGINX);
-    if file.has(key::root::NGINX) {
-        let remedy = "write [[check]] with kind = \"nginx\" instead";
-        file.report(&mut problems, key::root::NGINX, Fault::new("no longer supported", remedy));
-    }
-    let checks = check::checks(&mut merged, &mut problems, needs_bgp);
-    // A check of the cluster settings may be left out on this node.
-    let shared_checks = settings.filter(|_| !seen.tracked.is_empty()).map(ParsedSettings::checks);
-    seen.tracked.retain(|(_, name)| !shared_checks.iter().flatten().any(|(shared, _)| shared == name));
-    track::report_unknown(&mut problems, &seen.tracked, &checks);
-    let groups = hooks::groups(&mut file, &mut problems);
-    // No error, because the cluster settings may remove or rename a VIP at any time.
-    for own in vip_instances.iter().filter(|own| vips.iter().all(|vip| vip.name != own.vip)) {
-        lacks.push(format!(
-            "instance {}: there is no VIP {}; correct or remove this [[instance]]",
-            own.name, own.vip
-        ));
-    }
-    let fifo = hooks::fifo(&mut file, &mut problems);
-    let setups = hooks::setups(&mut file, &mut problems);
-    let names: Vec<String> =
-        vips.iter().chain(routers.iter().map(|r| &r.vip)).map(|vip| vip.name.clone()).collect();
-    // The cluster settings may add a VIP later that a hook already names.
-    let names = settings.is_none().then_some(names.as_slice());
-    let hooks = hooks::hooks(&mut merged, &mut problems, names);
-    let mail = hooks::mail(&mut merged, &mut problems);
-    let services = service::services(&mut file, &mut problems, &vips).into();
-    let ipvs = service::ipvs(&mut file, &mut problems);
-    let web = web(&mut file, &mut problems);
-    file.report_unknown_keys(&mut problems);
-    let config = node.zip(cluster).map(|(node, cluster)| Config {
-        node,
-        cluster,
-        vips,
-        routers,
-        checks,
-        services,
-        ipvs,
-        groups,
-        vip_instances,
-        fifo,
-        setups,
-        followers: Vec::new(),
-        former_routers: Vec::new(),
-        program_rules: super::ProgramRules::Strict,
-        never_finishes: false,
-        compared_timers: None,
-        hooks,
-        mail,
-        web,
-        settings: settings.map_or(0, ParsedSettings::version),
-        lacks,
-        withheld,
-        copies,
-        later: None,
-    });
-    problems.into_result(config)
-}
 
 /// Parses TOML. `path` only appears in the error.
 pub(super) fn syntax<'t>(text: &'t str, path: &Path) -> Result<DeTable<'t>, ConfigError> {
@@ -158,7 +54,7 @@ pub(super) fn syntax<'t>(text: &'t str, path: &Path) -> Result<DeTable<'t>, Conf
     problems.into_result(None)
 }
 
-fn web(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Web> {
+pub(super) fn web(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Web> {
     let mut s = file.optional_table(problems, key::root::WEB)?;
     let listen = s.require(problems, key::web::LISTEN);
     let page = s.get(problems, key::web::PAGE);
@@ -167,7 +63,7 @@ fn web(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Web> {
     Some(Web { listen: listen?, page, hosts })
 }
 
-fn vips(
+pub(super) fn vips(
     file: &mut Section<'_>,
     problems: &mut Problems<'_>,
     node: Option<&Node>,
@@ -218,11 +114,11 @@ pub(super) struct Seen {
     /// Names of VIPs and virtual routers.
     pub names: Vec<String>,
     /// What makes each route or rule unique, with the name of its VIP.
-    routing: BTreeMap<String, String>,
+    pub routing: BTreeMap<String, String>,
     /// While the cluster settings are read: the addresses of those VIPs whose interface is in the file.
     pub with_interface: BTreeSet<IpAddr>,
     /// Checks that virtual routers track: offset in the text, and name.
-    tracked: Vec<(usize, String)>,
+    pub tracked: Vec<(usize, String)>,
     /// All `[[vip]]`. Filled before any `[[vrrp]]` is read: a virtual router may have the addresses of a VIP while the VIP
     /// is moved from VRRP to the cluster.
     pub vips: Vec<Vip>,
@@ -232,7 +128,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    fn new(node: &Node) -> Seen {
+    pub fn new(node: &Node) -> Seen {
         let second_listen = node.second_listen.map(|second| second.ip());
         Seen { listen: Some(node.listen.ip()), second_listen, ..Seen::default() }
     }
@@ -241,6 +137,7 @@ impl Seen {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Config;
     use proptest::prelude::*;
 
     fn errors(text: &str) -> String {

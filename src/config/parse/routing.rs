@@ -50,7 +50,7 @@ pub(super) fn read(
 
 /// Notes the routes and rules that are in force after a node's file has replaced some of the cluster settings. If two VIPs
 /// now have the same one, the first keeps it: a file that is out of date must not keep the daemon from starting.
-pub(super) fn keep_unique(vips: &mut [Vip], seen: &mut Seen) {
+pub(in crate::config) fn keep_unique(vips: &mut [Vip], seen: &mut Seen) {
     seen.routing.clear();
     for Vip { name, routes, rules, .. } in vips {
         routes.retain(|route| {

@@ -16,7 +16,11 @@ use std::net::SocketAddr;
 /// Maximum number of real servers in the kernel, for all addresses of all services together.
 const MAX_SERVERS: usize = 65_536;
 
-pub(super) fn services(file: &mut Section<'_>, problems: &mut Problems<'_>, vips: &[Vip]) -> Vec<Service> {
+pub(in crate::config) fn services(
+    file: &mut Section<'_>,
+    problems: &mut Problems<'_>,
+    vips: &[Vip],
+) -> Vec<Service> {
     let mut users: BTreeMap<Target, String> = BTreeMap::new();
     for vip in vips {
         users.extend(vip.balanced().map(|target| (target, format!("`balance` of the VIP {}", vip.name))));
@@ -65,7 +69,7 @@ pub(in crate::config) fn of_parts(texts: &[String], path: &std::path::Path) -> O
     (are_distinct && count_servers(&all) <= MAX_SERVERS).then_some(all)
 }
 
-pub(super) fn ipvs(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Ipvs {
+pub(in crate::config) fn ipvs(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Ipvs {
     let Some(mut s) = file.optional_table(problems, key::root::IPVS) else { return Ipvs::default() };
     let timeouts = [key::ipvs::TCP_TIMEOUT, key::ipvs::TCP_FIN_TIMEOUT, key::ipvs::UDP_TIMEOUT]
         .map(|key| s.read(problems, key).unwrap_or_default());

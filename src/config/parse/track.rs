@@ -74,7 +74,11 @@ fn entry(key: &str, value: &DeValue<'_>) -> Result<Track, Fault> {
 }
 
 /// Reports each name in `tracked` that is not in `checks`, with its offset in the text.
-pub(super) fn report_unknown(problems: &mut Problems<'_>, tracked: &[(usize, String)], checks: &[Check]) {
+pub(in crate::config) fn report_unknown(
+    problems: &mut Problems<'_>,
+    tracked: &[(usize, String)],
+    checks: &[Check],
+) {
     for (at, name) in tracked {
         if !checks.iter().any(|check| check.name == *name) {
             let known: Vec<&str> = checks.iter().map(|check| check.name.as_str()).collect();

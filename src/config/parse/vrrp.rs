@@ -17,7 +17,7 @@ const MAX_PEERS: usize = 64;
 /// Maximum number of `excluded` addresses of a virtual router.
 pub(in crate::config) const MAX_EXCLUDED: usize = 64;
 
-pub(super) fn routers(
+pub(in crate::config) fn routers(
     file: &mut Section<'_>,
     problems: &mut Problems<'_>,
     node: Option<&Node>,

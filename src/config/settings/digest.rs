@@ -1,7 +1,7 @@
 //! A digest of everything that must be the same on all nodes, so that nodes can compare their configurations.
 
-use super::proxies::USUAL_FINISH;
-use super::{Cluster, Config, Vip};
+use crate::config::proxies::USUAL_FINISH;
+use crate::config::{Cluster, Config, Vip};
 use crate::engine::time::Timers;
 use ipnet::IpNet;
 use std::fmt::Write;

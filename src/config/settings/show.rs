@@ -1,11 +1,11 @@
 //! Lists the values that are in force on a node, and where each one comes from.
 
 use super::edit::{TIMERS, Table};
-use super::key::{self, Flag, KeySpec, Scope};
-use super::parse::shared::NODE;
-use super::parse::values::show;
-use super::secret::{HIDDEN, only_server, without_login, without_query};
-use super::{Config, Vip, cluster_and_vips, counterparts};
+use super::shared::NODE;
+use crate::config::key::{self, Flag, KeySpec, Scope};
+use crate::config::parse::values::show;
+use crate::config::secret::{HIDDEN, only_server, without_login, without_query};
+use crate::config::{Config, Vip, cluster_and_vips, counterparts};
 use haclusterd_proto::control::{ConfigTable, ConfigValue, Origin};
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hasher;

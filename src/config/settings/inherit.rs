@@ -10,7 +10,7 @@ const WHOLE_MAIL: [&str; 3] = [key::mail::SERVER.name(), key::mail::FROM.name(),
 /// The keys that a node's table inherits.
 ///
 /// A host's own table inherits none. Otherwise, a member could choose when the file's command runs, or what its result means.
-pub(in crate::config) fn keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> BTreeSet<String> {
+pub(super) fn keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> BTreeSet<String> {
     if is_hosts_own(own) {
         return BTreeSet::new();
     }
@@ -28,7 +28,7 @@ pub(in crate::config) fn keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> BTreeS
 }
 
 /// The keys that releases up to level 2 let a node's table inherit.
-pub(in crate::config) fn keys_at_level_2(own: &DeTable<'_>, shared: &DeTable<'_>) -> BTreeSet<String> {
+pub(super) fn keys_at_level_2(own: &DeTable<'_>, shared: &DeTable<'_>) -> BTreeSet<String> {
     const ALTERNATIVES: [&str; 3] =
         [key::hook::COMMAND.name(), key::hook::WEBHOOK.name(), key::check::PROGRAM.name()];
 
@@ -52,7 +52,7 @@ fn harmless_keys(own: &DeTable<'_>, shared: &DeTable<'_>) -> BTreeSet<String> {
 }
 
 /// Whether the settings may decide a key of a node's table, because the two have agreed on it.
-pub(in crate::config) fn may_be_copy(name: &str, own: &DeTable<'_>, shared: &DeTable<'_>) -> bool {
+pub(super) fn may_be_copy(name: &str, own: &DeTable<'_>, shared: &DeTable<'_>) -> bool {
     let Some(key) = key::of_merged_tables(name) else { return false };
     let could_leak = key.is(Flag::RoutesSecret) && has_secret(own);
     // The operator has moved the URL from the settings to the files.
@@ -63,12 +63,12 @@ pub(in crate::config) fn may_be_copy(name: &str, own: &DeTable<'_>, shared: &DeT
 }
 
 /// Whether the key only says which table is meant.
-pub(in crate::config) fn is_identity(name: &str) -> bool {
+pub(super) fn is_identity(name: &str) -> bool {
     name == key::check::NAME.name() || name == key::check::KIND.name()
 }
 
 /// Whether a table is the host's own because of a value that is not a copy.
-pub(in crate::config) fn stays_hosts_own(
+pub(super) fn stays_hosts_own(
     own: &DeTable<'_>,
     shared: &DeTable<'_>,
     is_copy: impl Fn(&str) -> bool,

@@ -3,9 +3,10 @@
 use crate::config::error::Problems;
 use crate::config::key::{self, Flag, KeySpec, Scope};
 use crate::config::parse::values::show;
-use crate::config::parse::{parsed, place, settled, syntax};
+use crate::config::parse::{place, syntax};
 use crate::config::proxies::USUAL_FINISH;
-use crate::config::write::shared_vip;
+use crate::config::settings::write::shared_vip;
+use crate::config::settings::{for_node, parsed};
 use crate::config::{Address, Cluster, ConfigError, ParsedSettings, Vip};
 use haclusterd_proto::VipId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +59,7 @@ impl Shared {
     /// If they have mistakes.
     pub fn of_file(text: &str, path: &Path) -> Result<Shared, ConfigError> {
         let root = syntax(text, path)?;
-        let (cluster, vips) = settled::shared_tables(&root, Problems::new(text, path))?;
+        let (cluster, vips) = for_node::shared_tables(&root, Problems::new(text, path))?;
         Ok(Shared::new(&cluster, &vips, &parsed::plain_table(&root)))
     }
 

@@ -1,8 +1,11 @@
 //! Reads the cluster settings for one node.
 
 use super::parsed::{self, ParsedSettings};
-use super::{Problems, Section, Seen, check, cluster, hooks, routing, shared, syntax, vips};
+use super::shared;
+use crate::config::error::Problems;
 use crate::config::hooks::Notify;
+use crate::config::parse::section::Section;
+use crate::config::parse::{Seen, check, cluster, hooks, routing, syntax, vips};
 use crate::config::{Address, Cluster, ConfigError, Copies, Node, Vip, key};
 use haclusterd_proto::settings::Settings;
 use haclusterd_proto::{Priority, Role, VipId};
@@ -94,7 +97,7 @@ pub fn cluster_and_vips(text: &str, path: &Path) -> Result<(Cluster, Vec<Vip>), 
 }
 
 /// Like [`cluster_and_vips`], for a text that is already parsed.
-pub(in crate::config) fn shared_tables<'t>(
+pub(super) fn shared_tables<'t>(
     root: &'t DeTable<'t>,
     mut problems: Problems<'_>,
 ) -> Result<(Cluster, Vec<Vip>), ConfigError> {

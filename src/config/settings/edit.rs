@@ -10,7 +10,7 @@ mod tables;
 mod tests;
 
 use super::write::{line, text_line};
-use super::{ConfigError, ParsedSettings, key};
+use crate::config::{ConfigError, ParsedSettings, key};
 use haclusterd_proto::VipId;
 use renumbering::Renumbering;
 use std::path::{Path, PathBuf};

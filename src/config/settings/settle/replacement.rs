@@ -5,8 +5,8 @@
 
 use super::{Draft, VERSION, parse};
 use crate::config::SETTINGS_HEADER;
-use crate::config::edit::TIMERS;
 use crate::config::key::{self, Scope};
+use crate::config::settings::edit::TIMERS;
 use std::collections::BTreeSet;
 use toml_edit::{DocumentMut, Item};
 
@@ -136,7 +136,7 @@ fn remove_replaced_timers(present: &DocumentMut, next: &mut DocumentMut) {
 mod tests {
     use super::*;
     use crate::config::cluster_and_vips;
-    use crate::config::settle::with_version;
+    use crate::config::settings::settle::with_version;
 
     const VIP: &str = "[[vip]]\naddresses = ['10.0.0.9']\n";
     const TABLES: &str = "\n# ours\n[[check]]\nkind = 'nginx'\n[[hook]]\nname = 'a'\n[mail]\nto = 'a@b'\n";

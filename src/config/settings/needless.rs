@@ -1,7 +1,9 @@
-//! Finds the lines that a node's file can lose, because the cluster settings decide their values.
+//! Finds the lines that a node's file can lose, because the cluster settings decide their values, or because no VIP uses them.
 
-use crate::config::parse::{inherit, shared};
-use crate::config::{Config, Vip, cluster_and_vips, counterparts, edit, key};
+use super::{edit, inherit, shared};
+use crate::config::hooks::Notify;
+use crate::config::{Config, Vip, cluster_and_vips, counterparts, key};
+use haclusterd_proto::Role;
 use std::ops::Range;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
@@ -68,6 +70,40 @@ impl Config {
             format!("{what}: the file has an outdated copy; the cluster settings are in force")
         };
         edit::shortened(self.outdated_routing(file, root.get_ref()).into_iter().map(note).collect())
+    }
+
+    /// Notes about checks that count for no VIP, and about notify programs in `file` whose VIP is gone.
+    #[must_use]
+    pub fn unused_parts(&self, file: &str) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.node.role == Role::Witness || self.vips.is_empty() {
+            return notes;
+        }
+        for name in self.checks.iter().map(|check| &check.name) {
+            let counts_for_vip = self.vips.iter().any(|vip| {
+                vip.placement.counts(name)
+                    || self.checks_of(vip).iter().flatten().any(|track| track.check == *name)
+            });
+            let counts_for_router = self.instances().any(|router| {
+                router.track.as_ref().is_none_or(|all| all.iter().any(|track| track.check == *name))
+            });
+            if !counts_for_vip && !counts_for_router {
+                notes.push(format!(
+                    "check {name} counts for no VIP; add it to a VIP's `checks`, or remove it"
+                ));
+            }
+        }
+        let own = cluster_and_vips(file, "".as_ref()).map(|(_, vips)| vips).unwrap_or_default();
+        let used = counterparts(&self.vips, &own);
+        for (at, vip) in own.iter().enumerate() {
+            if vip.notify != Notify::default() && !used.contains(&Some(at)) {
+                notes.push(format!(
+                    "the notify programs of {} never run, because no VIP has its addresses; correct the file",
+                    vip.name
+                ));
+            }
+        }
+        notes
     }
 
     /// Deleting a list that agrees with the settings would remove it from them too, so only the others are needless.

@@ -1,6 +1,6 @@
 //! The [`Level`] that cluster settings or a cluster document need, and the level of this program.
 
-use super::{ParsedSettings, key};
+use crate::config::{ParsedSettings, key};
 use haclusterd_proto::Level;
 use haclusterd_proto::document::Document;
 use std::sync::LazyLock;

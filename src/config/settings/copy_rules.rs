@@ -1,90 +1,17 @@
-//! Tells a copy of the cluster settings in a node's file from a value that this host overrides.
-//!
-//! A value is a *copy* from the moment when file and settings agree on it, until the file changes it. For a copy, the
-//! settings decide. Once they have changed, the two texts no longer show which values are copies, so each node stores that.
+//! Tells a copy of the cluster settings in a node's file from a value that this host overrides, and records that in [`Copies`].
 
-mod needless;
 #[cfg(test)]
 mod tests;
 
-use super::parse::inherit;
-use super::parse::parsed::plain_table;
-use super::{Vip, key};
-use serde::{Deserialize, Serialize};
+use super::for_node::counterparts;
+use super::inherit;
+use super::parsed::plain_table;
+use crate::config::copy_record::{Copies, Overlap, Release};
+use crate::config::{Vip, key};
 use std::collections::{BTreeMap, BTreeSet};
 use toml::de::DeTable;
 
-/// The copies in a node's file. It only holds values that the cluster settings may have, so no secrets.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Copies {
-    /// By labels such as `check nginx`.
-    tables: BTreeMap<String, Overlap>,
-    /// The same for tables that the settings no longer have. `settings undo` may bring them back.
-    removed: BTreeMap<String, Overlap>,
-    /// Lists of routes and of rules.
-    routing: BTreeSet<String>,
-    /// The release whose result the next reading must keep.
-    #[serde(skip)]
-    upgrade: Option<Release>,
-}
-
-/// An earlier way to combine a file with the cluster settings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Release {
-    /// Up to 0.1.2: the settings decide routes and rules, and add keys to a host's own tables.
-    Level2,
-    /// 0.2.0: every value of the file counts, and a copy can make a table the host's own.
-    Level3,
-}
-
-/// A check, hook or mail that both the file and the settings have.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct Overlap {
-    /// The file's values that are copies.
-    copied: BTreeMap<String, String>,
-    /// Values of the settings that were not in force before the upgrade. They stay so until they change.
-    ignored: BTreeMap<String, String>,
-    /// The keys that only an earlier release would take from the settings. They are still taken.
-    kept: BTreeSet<String>,
-    /// The result: the keys whose value, or lack of one, comes from the settings.
-    taken: BTreeSet<String>,
-}
-
-impl From<crate::compat::last_run::Release> for Release {
-    fn from(release: crate::compat::last_run::Release) -> Release {
-        if release == crate::compat::last_run::Release::Level2 { Release::Level2 } else { Release::Level3 }
-    }
-}
-
 impl Copies {
-    /// The record of a node on which this release has run last.
-    #[must_use]
-    pub fn after(release: impl Into<Release>) -> Copies {
-        Copies { upgrade: Some(release.into()), ..Copies::default() }
-    }
-
-    /// The keys of a table of the file for which the settings decide.
-    pub(super) fn taken(&self, label: &str) -> impl Iterator<Item = &String> + use<'_> {
-        self.tables.get(label).into_iter().flat_map(|table| &table.taken)
-    }
-
-    /// A note for each shared key that is ignored because the release before the upgrade did so.
-    #[must_use]
-    pub fn ignored(&self) -> Vec<String> {
-        let mut notes = Vec::new();
-        for (label, table) in self.tables.iter().filter(|(_, table)| !table.ignored.is_empty()) {
-            let [ignored, copied] = [&table.ignored, &table.copied]
-                .map(|values| Vec::from_iter(values.keys().cloned()).join(", "));
-            notes.push(format!(
-                "{label} ignores {ignored} of the cluster settings, as before the upgrade; to follow them, delete \
-                 {copied} from the file, and run `haclusterd check --run && haclusterd reload`"
-            ));
-        }
-        notes
-    }
-
     /// Compares a table of the file with the shared one of its name. `past`: the record of the last reading.
     pub(super) fn compare_table(
         &mut self,
@@ -141,7 +68,7 @@ impl Copies {
 
     /// Returns the VIPs of the file, in which outdated copies of routes and rules no longer count as the host's own.
     pub(super) fn compare_routing(&mut self, past: &Copies, own: &[Vip], shared: &[Vip]) -> Vec<Vip> {
-        let pairs = super::counterparts(shared, own).into_iter().zip(shared);
+        let pairs = counterparts(shared, own).into_iter().zip(shared);
         let counterparts: BTreeMap<usize, &Vip> = pairs.filter_map(|(at, vip)| Some((at?, vip))).collect();
         let addresses: BTreeSet<_> = shared.iter().flat_map(Vip::ips).collect();
 

@@ -1,7 +1,8 @@
 //! The file that the daemon's configuration comes from: a haclusterd.toml or a keepalived.conf.
 
-use super::keepalived::{self, Node, Tolerated};
-use super::{Config, ConfigError, Copies, ParsedSettings, error, parse};
+use super::{Node, Tolerated, load, load_as_member};
+use crate::config::settings::combine;
+use crate::config::{Config, ConfigError, Copies, ParsedSettings, error};
 use crate::engine::time::Timers;
 use haclusterd_proto::settings::Settings;
 use std::net::SocketAddr;
@@ -86,13 +87,13 @@ impl Source {
         past: &Copies,
     ) -> Result<(Config, Vec<String>), ConfigError> {
         match self {
-            Source::Toml(path) => parse::config(text, path, settings, past).map(|config| {
+            Source::Toml(path) => combine::config(text, path, settings, past).map(|config| {
                 let advice = config.advice();
                 (config, advice)
             }),
-            Source::Keepalived { path, id, node, tolerated } => keepalived::load(path, id, node, tolerated),
+            Source::Keepalived { path, id, node, tolerated } => load(path, id, node, tolerated),
             Source::Migrated { path, id, node, tolerated, membership } => {
-                keepalived::load_as_member(path, id, node, tolerated, membership)
+                load_as_member(path, id, node, tolerated, membership)
             }
         }
     }

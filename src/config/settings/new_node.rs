@@ -1,8 +1,8 @@
 //! Writes the configuration files of `haclusterd init` and `haclusterd join`, with comments for the operator.
 
+use super::shared::NODE;
 use super::write::{balanced, line, quoted, text_line, vip_section, with_profile};
 use crate::config::cluster::INIT_LEVEL;
-use crate::config::parse::shared::NODE;
 use crate::config::{Announce, ParsedSettings, as_typed, check_url, key};
 use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;

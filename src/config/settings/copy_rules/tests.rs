@@ -1,6 +1,7 @@
 use super::*;
-use crate::config::show::Sources;
-use crate::config::{Config, ParsedSettings, parse};
+use crate::config::settings::combine;
+use crate::config::settings::show::Sources;
+use crate::config::{Config, ParsedSettings};
 use haclusterd_proto::settings::Settings;
 
 const NODE: &str = "[node]\nname = 'lb1'\nlisten = '10.0.0.11'\ninterface = 'eth0'\n";
@@ -11,7 +12,7 @@ const ROUTE: &str =
 
 fn read(file: &str, shared: &str, past: &Copies) -> Config {
     let settings = Settings { version: 1, text: shared.into() };
-    parse::config(file, "h.toml".as_ref(), Some(&ParsedSettings::parse(&settings).unwrap()), past).unwrap()
+    combine::config(file, "h.toml".as_ref(), Some(&ParsedSettings::parse(&settings).unwrap()), past).unwrap()
 }
 
 /// Reads each pair of file and settings in turn, with a restart before the next. Each must act like the third text alone.

@@ -4,12 +4,12 @@
 //! path, user or argument, and their checks only reach the node itself. Each node enforces that when it reads them.
 
 use super::inherit::has_key_with;
-use super::url::check_url;
-use super::values::{self, socket_address, vip_name};
 use crate::config::Copies;
 use crate::config::error::{Fault, Problems};
 use crate::config::key::{self, Flag, KeySpec, Scope};
 use crate::config::parse::kinds::Place;
+use crate::config::parse::url::check_url;
+use crate::config::parse::values::{self, socket_address, vip_name};
 use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -17,7 +17,7 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 /// Stands for the IP address in `node.listen`.
-pub(in crate::config) const NODE: &str = "{node}";
+pub(super) const NODE: &str = "{node}";
 
 /// Fills in this node's address and the directory of the programs. Reports addresses of other hosts, paths of programs,
 /// and keys with [`Flag::RefusedFirst`]. The other keys of one host are refused when the parser reads them.
@@ -252,7 +252,7 @@ fn tables_mut<'a, 't>(root: &'a mut DeTable<'t>, name: &str) -> impl Iterator<It
 }
 
 /// The name of a check or hook.
-pub(in crate::config) fn name_of(table: &DeTable<'_>) -> String {
+pub(super) fn name_of(table: &DeTable<'_>) -> String {
     let name = table.get("name").and_then(|name| name.get_ref().as_str());
     name.map_or_else(|| word(table, "kind"), |name| name.trim().to_owned())
 }

@@ -3,7 +3,9 @@
 //! The settings are stored and sent as text. The steps that check a change share one `ParsedSettings` for the
 //! present version, and one for the next.
 
-use super::{Problems, settled, shared, syntax};
+use super::{for_node, shared};
+use crate::config::error::Problems;
+use crate::config::parse::syntax;
 use crate::config::{Cluster, ConfigError, Vip};
 use haclusterd_proto::settings::Settings;
 use std::path::{Path, PathBuf};
@@ -13,7 +15,7 @@ use toml::{Table, Value};
 /// One version of the cluster settings, with valid syntax. Their keys may still be wrong, or those of a later release.
 ///
 /// Each value knows its place in the text, so that errors can name lines. To change the settings, use a
-/// [`Draft`](crate::config::settle::Draft).
+/// [`Draft`](super::settle::Draft).
 #[derive(Debug)]
 pub struct ParsedSettings<'t> {
     version: u64,
@@ -52,7 +54,7 @@ impl<'t> ParsedSettings<'t> {
     /// # Errors
     /// If these tables have mistakes.
     pub fn cluster_and_vips(&self) -> Result<(Cluster, Vec<Vip>), ConfigError> {
-        settled::shared_tables(&self.root, Problems::new(self.text, Path::new(LABEL)))
+        for_node::shared_tables(&self.root, Problems::new(self.text, Path::new(LABEL)))
     }
 
     /// The name and the keys of each check.
@@ -68,7 +70,7 @@ impl<'t> ParsedSettings<'t> {
     }
 
     /// Whether a table such as `mail`, or a key such as `vip.role`, is written anywhere.
-    pub(in crate::config) fn has(&self, path: &str) -> bool {
+    pub(super) fn has(&self, path: &str) -> bool {
         match path.split_once('.') {
             Some((name, key)) => self.tables(name).any(|table| table.contains_key(key)),
             None => self.root.contains_key(path),
@@ -76,7 +78,7 @@ impl<'t> ParsedSettings<'t> {
     }
 
     /// All values, in a form that can be compared with those of another text.
-    pub(in crate::config) fn values(&self) -> Table {
+    pub(super) fn values(&self) -> Table {
         plain_table(&self.root)
     }
 
@@ -105,7 +107,7 @@ pub(super) fn label(version: u64) -> PathBuf {
 }
 
 /// A table without the places and spellings of its values.
-pub(in crate::config) fn plain_table(table: &DeTable<'_>) -> Table {
+pub(super) fn plain_table(table: &DeTable<'_>) -> Table {
     table.iter().map(|(key, value)| (key.get_ref().to_string(), plain_value(value.get_ref()))).collect()
 }
 

@@ -19,8 +19,8 @@ fn merge(old: &str, new: &str, settings: &str) -> Result<Merged, String> {
 fn assert_gives(old: &str, new: &str, settings: &str, expected: &str) {
     let text = merge(old, new, settings).unwrap().text.expect("the settings change");
     let values = |text| {
-        let (cluster, vips) = crate::config::parse::settled::cluster_and_vips(text, "s".as_ref()).unwrap();
-        cluster.to_toml() + &vips.iter().map(crate::config::write::shared_vip).collect::<String>()
+        let (cluster, vips) = crate::config::cluster_and_vips(text, "s".as_ref()).unwrap();
+        cluster.to_toml() + &vips.iter().map(crate::config::settings::write::shared_vip).collect::<String>()
     };
     assert_eq!(values(&text), values(expected));
 }

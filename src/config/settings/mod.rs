@@ -1,0 +1,16 @@
+//! The cluster settings: how they are combined with a node's file, and how they are edited, written, compared and shown.
+
+pub(super) mod combine;
+mod copy_rules;
+mod digest;
+pub mod edit;
+pub(super) mod for_node;
+mod inherit;
+pub mod level;
+mod needless;
+pub(super) mod new_node;
+pub(super) mod parsed;
+pub mod settle;
+mod shared;
+pub mod show;
+pub(super) mod write;
