@@ -313,7 +313,7 @@ fn read(file: &Path) -> std::io::Result<String> {
             MAX_TEXT >> 10
         )));
     }
-    config::decode(bytes).map_err(|_| std::io::Error::other("not a text; save it as UTF-8"))
+    config::decode(bytes).map_err(|_| std::io::Error::other("not UTF-8; save the file as UTF-8"))
 }
 
 /// Requests a change of the cluster settings, waits until all alive members use the new version, and returns the exit code.

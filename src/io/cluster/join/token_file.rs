@@ -46,7 +46,7 @@ fn token_in(text: &str) -> Result<Token, TokenError> {
 fn read_from(name: &str, source: impl Read) -> Result<String, String> {
     let mut bytes = Vec::new();
     source.take(MAX_TOKEN_FILE).read_to_end(&mut bytes).map_err(|error| format!("{name}: {error}"))?;
-    config::decode(bytes).map_err(|_| format!("{name} is not a text with a join token; {WHERE_FROM}"))
+    config::decode(bytes).map_err(|_| format!("{name} is not UTF-8; save the join token as UTF-8"))
 }
 
 #[cfg(test)]
@@ -67,7 +67,8 @@ mod tests {
                 "Run this on the new node:\n\necho {TOKEN} | haclusterd join 10.0.0.11:7946 --token-file -\n"
             ),
         ];
-        for bytes in texts.into_iter().map(String::into_bytes).chain([wide]) {
+        assert!(read_from("file", wide.as_slice()).unwrap_err().contains("is not UTF-8"));
+        for bytes in texts.into_iter().map(String::into_bytes) {
             let text = read_from("file", bytes.as_slice()).unwrap();
             assert_eq!(token_in(&text).unwrap().to_string(), TOKEN, "{text:?}");
         }
