@@ -6,5 +6,4 @@
 //! `old_checks` and `old_settings` are above `config` and `io`, and may import them. The other modules are
 //! below both.
 
-pub(crate) mod last_run;
 pub(crate) mod old_names;

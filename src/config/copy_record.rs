@@ -44,17 +44,11 @@ pub(super) struct Overlap {
     pub taken: BTreeSet<String>,
 }
 
-impl From<crate::compat::last_run::Release> for Release {
-    fn from(release: crate::compat::last_run::Release) -> Release {
-        if release == crate::compat::last_run::Release::Level2 { Release::Level2 } else { Release::Level3 }
-    }
-}
-
 impl Copies {
     /// The record of a node on which this release has run last.
     #[must_use]
-    pub fn after(release: impl Into<Release>) -> Copies {
-        Copies { upgrade: Some(release.into()), ..Copies::default() }
+    pub fn after(release: Release) -> Copies {
+        Copies { upgrade: Some(release), ..Copies::default() }
     }
 
     /// The keys of a table of the file for which the settings decide.

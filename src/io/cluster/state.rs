@@ -48,7 +48,6 @@ pub use format::set_aside;
 
 use super::identity::store::{StateDir, read_private};
 use super::identity::{JOIN_FILE as JOIN_IDENTITY, NEXT_FILE as NEXT_IDENTITY, StoreError};
-use crate::compat::last_run::GENERATION_PREFIX;
 use crate::config::level;
 use crate::engine::alerts::Told;
 use crate::engine::consensus::Votes;
@@ -90,6 +89,8 @@ const ALERTS: &str = "alerts.json";
 const GENERATION: &str = "generation";
 /// Begins the number in that file. Earlier releases read it as a sign, and write none. That shows that they have run.
 const OWN_MARK: &str = "+";
+/// What the number is written with. Releases before 0.3.0, which record no copies, do not write both characters.
+const GENERATION_PREFIX: &str = "+0";
 const TERM: &str = "term";
 const LEFT: &str = "left";
 const STANDBY: &str = "standby";

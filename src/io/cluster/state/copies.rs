@@ -1,12 +1,14 @@
 //! `copies.json`: which values of the node's file are copies of the cluster settings.
 
 use super::format::{self, json};
-use super::{APPLIED, COPIES, GENERATION, StateError, applied, side_files};
-use crate::compat::last_run::{self, Release};
-use crate::config::Copies;
+use super::{APPLIED, COPIES, GENERATION, GENERATION_PREFIX, StateError, applied, side_files};
+use crate::config::{Copies, Release};
 use crate::io::cluster::identity::store::read_private;
 use serde_json::{Map, Value};
 use std::path::Path;
+
+/// The field of `applied.json` that 0.2.0 has added.
+const FIELD_OF_LEVEL_3: &str = "is_overtaken";
 
 /// If an earlier release has run last, the result makes the first reading keep what that one had in force.
 #[must_use]
@@ -27,19 +29,19 @@ fn stored(dir: &Path) -> Option<Copies> {
     format::load(&dir.join(COPIES)).ok().flatten()
 }
 
-fn applied_fields(dir: &Path) -> Option<Map<String, Value>> {
-    format::load(&dir.join(APPLIED)).ok().flatten()
-}
-
-/// `None`: this release has run last, or none has.
+/// The release that has run last, if it did not record copies. No file names it, so this reads the traces that each one leaves.
 fn earlier_release(dir: &Path) -> Option<Release> {
     let last_start = read_private(&dir.join(GENERATION)).ok().flatten()?;
-    if last_run::records_copies(&last_start) || super::last_generation(dir) == 0 {
+    if last_start.starts_with(GENERATION_PREFIX.as_bytes()) || super::last_generation(dir) == 0 {
         return None;
     }
-
     if applied::has_earlier_release_run(dir) {
         return Some(Release::Level2);
     }
-    Some(applied_fields(dir).map_or(Release::Level3, |fields| last_run::writer_of(&fields)))
+
+    let fields: Option<Map<String, Value>> = format::load(&dir.join(APPLIED)).ok().flatten();
+    match fields {
+        Some(fields) if !fields.contains_key(FIELD_OF_LEVEL_3) => Some(Release::Level2),
+        _ => Some(Release::Level3),
+    }
 }
