@@ -15,13 +15,12 @@ struct Pair {
 
 impl Pair {
     /// As in README, with equal priorities. The seed selects the owner, so the hash prefers it in half of the cases.
-    fn new(seed: u64, version: &'static str) -> Pair {
+    fn new(seed: u64) -> Pair {
         let mut world = World::new(one_vip(seed, 2));
         world.adjust = |_, config: &mut Config| {
             config.record.base_priority = 100;
             config.vips[0].finish = Duration::from_secs(600);
         };
-        world.hosts[0].version = version;
         world.compare_every = Some(5);
         (0..2).for_each(|at| world.start(at));
         world.run_until(12 * SECOND);
@@ -72,7 +71,7 @@ impl Pair {
 }
 
 fn new_pair(seed: u64) -> Pair {
-    let mut pair = Pair::new(seed, haclusterd_sim::world::THIS_RELEASE);
+    let mut pair = Pair::new(seed);
     pair.world.open_sessions(pair.owner);
     pair
 }
@@ -153,25 +152,6 @@ fn rank_decides_if_both_sides_of_a_split_had_neighbors() {
 
     assert_eq!(watch(&mut world, 3 * SECOND).gap, 0);
     assert_eq!(world.holders(world.vips()[0]), [0]);
-}
-
-#[test]
-fn hash_decides_among_equals_beside_an_earlier_release() {
-    for version in ["0.2.0", "0.3.0"] {
-        let mut winners = BTreeSet::new();
-        for seed in 0..4 {
-            let mut pair = Pair::new(seed, version);
-            pair.world.hosts[1].version = version;
-            pair.world.restart(1, 50 * MS);
-            pair.world.open_sessions(pair.owner);
-            pair.world.run_sessions(5 * SECOND);
-
-            pair.cut_off(pair.owner, SECOND);
-            pair.heal(0);
-            winners.insert(pair.only_owner());
-        }
-        assert_eq!(winners.len(), 1, "{version}");
-    }
 }
 
 #[test]
@@ -257,13 +237,10 @@ fn owner_that_gives_way_after_a_long_split_finishes_its_connections() {
 
 #[test]
 fn rebooted_backup_with_a_late_port_leaves_the_vip_to_the_owner() {
-    for seed in part_of(0..16) {
+    for seed in part_of(0..8) {
         let mut pair = new_pair(seed);
         let Pair { owner, backup, .. } = pair;
         pair.world.hosts[owner].has_neighbors = seed % 4 < 2;
-        if seed >= 8 {
-            pair.world.hosts[backup].version = "0.4.0";
-        }
 
         pair.world.stop(backup, false);
         pair.world.run_sessions(10 * SECOND);

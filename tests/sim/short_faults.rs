@@ -5,7 +5,7 @@ use super::*;
 use haclusterd_engine::Input;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::VipState;
-use haclusterd_sim::world::{THIS_RELEASE, mac};
+use haclusterd_sim::world::mac;
 
 fn without_reset_delay(mut world: World) -> World {
     world.reset_delay = Duration::ZERO;
@@ -117,10 +117,9 @@ fn finishing_node_that_loses_the_voters_resets_at_once_if_it_hears_the_owner() {
     assert!(world.violations.is_empty(), "{:?}", world.violations);
 }
 
-/// Two voters. Host 1 has this version and owns the VIP, although host 0 has the higher priority.
-fn pair_without_preemption(seed: u64, version: &'static str) -> World {
+/// Two voters. Host 1 owns the VIP, although host 0 has the higher priority.
+fn pair_without_preemption(seed: u64) -> World {
     let mut world = World::new(Plan { preempt: false, ..one_vip(seed, 2) });
-    world.hosts[1].version = version;
     (0..2).for_each(|at| world.start(at));
     world.run_until(12 * SECOND);
     for is_healthy in [false, true] {
@@ -141,9 +140,7 @@ fn cut_off(world: &mut World, at: usize, span: u64) {
 #[test]
 fn backup_that_was_cut_off_gives_way_and_the_owner_repeats_its_hooks() {
     for seed in part_of(0..16) {
-        for (mut world, owner) in
-            [(running(one_vip(seed, 2), 2), 0), (pair_without_preemption(seed, THIS_RELEASE), 1)]
-        {
+        for (mut world, owner) in [(running(one_vip(seed, 2), 2), 0), (pair_without_preemption(seed), 1)] {
             let backup = 1 - owner;
             let before = world.log.len();
             world.compare_every = Some(3);
@@ -172,7 +169,7 @@ fn backup_that_was_cut_off_gives_way_and_the_owner_repeats_its_hooks() {
 
 #[test]
 fn owner_waits_for_a_backup_whose_adverts_arrive_first() {
-    let mut world = pair_without_preemption(1, THIS_RELEASE);
+    let mut world = pair_without_preemption(1);
     cut_off(&mut world, 0, SECOND);
     world.hosts[0].has_neighbors = false;
     world.cut.insert((1, 0));
@@ -185,7 +182,7 @@ fn owner_waits_for_a_backup_whose_adverts_arrive_first() {
 
 #[test]
 fn neighbor_that_answers_just_before_the_owner_settles_nothing() {
-    let mut world = pair_without_preemption(1, THIS_RELEASE);
+    let mut world = pair_without_preemption(1);
     cut_off(&mut world, 0, SECOND);
     world.feed(0, haclusterd_engine::Input::NeighborAnswered(world.vips()));
     world.run_until(world.now + SECOND);
@@ -194,14 +191,12 @@ fn neighbor_that_answers_just_before_the_owner_settles_nothing() {
 }
 
 #[test]
-fn backup_stays_if_the_owner_was_cut_off_or_has_an_earlier_release() {
-    for (version, at) in [(THIS_RELEASE, 1), ("0.2.0", 0)] {
-        let mut world = pair_without_preemption(1, version);
-        cut_off(&mut world, at, SECOND);
-        assert_eq!(watch(&mut world, 2 * SECOND).gap, 0);
-        assert_eq!(world.holders(world.vips()[0]), [0]);
-        assert_eq!(world.owner_hooks, [0]);
-    }
+fn backup_stays_if_the_owner_was_cut_off() {
+    let mut world = pair_without_preemption(1);
+    cut_off(&mut world, 1, SECOND);
+    assert_eq!(watch(&mut world, 2 * SECOND).gap, 0);
+    assert_eq!(world.holders(world.vips()[0]), [0]);
+    assert_eq!(world.owner_hooks, [0]);
 }
 
 #[test]
@@ -244,7 +239,7 @@ fn absence_without_a_takeover_repeats_no_hook() {
 
 #[test]
 fn clients_are_challenged_if_only_the_rebooted_owner_confirms_the_takeover() {
-    let mut world = pair_without_preemption(1, THIS_RELEASE);
+    let mut world = pair_without_preemption(1);
     world.hosts[0].has_neighbors = false;
     world.power_off(1);
     world.run_until(world.now + 3 * SECOND);
@@ -308,7 +303,7 @@ fn returning_host_of_a_pair_with_a_long_lease_gets_the_vip_without_a_gap() {
 #[test]
 fn last_answer_of_a_second_owner_is_no_conflict_after_it_has_stopped() {
     for (cut, keeps_answering) in [(0, false), (1, false), (0, true)] {
-        for mut world in [running(one_vip(1, 2), 2), pair_without_preemption(1, THIS_RELEASE)] {
+        for mut world in [running(one_vip(1, 2), 2), pair_without_preemption(1)] {
             let vip = world.vips()[0];
             world.compare_every = Some(7);
             cut_off(&mut world, cut, 4 * SECOND);

@@ -1,13 +1,10 @@
 //! P4: which of two owners gives way. Both use this table. If their adverts arrive, they also have the same facts.
 
-use crate::compat::Release;
 use crate::reason::Handover;
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::{Priority, Term};
 use std::time::Duration;
 
-/// An owner that does not advertise that it is unconfirmed gets this long to give way first.
-pub(super) const UNMARKED_GRACE: Duration = Duration::from_millis(250);
 /// Without adverts, an outranked owner waits this long. They may follow, and an unconfirmed owner gives way first.
 const ADVERT_GRACE: Duration = Duration::from_millis(500);
 /// With `preempt = false`, a blind owner gives way first too. It only probes every 2 s.
@@ -78,8 +75,6 @@ pub(crate) struct Contest<'a> {
     pub own: Claim,
     /// `None`: the other owner only answers probes.
     pub other: Option<Claim>,
-    /// The earlier release of the two voters.
-    pub release: Release,
     /// Whether the other node ranks first by its last advert, however old that is.
     pub is_outranked: &'a dyn Fn(Incumbent) -> bool,
     pub preempt: bool,
@@ -98,44 +93,22 @@ pub(super) struct Basis {
 pub(super) type Verdict = (Duration, fn(String) -> Handover);
 
 impl Contest<'_> {
-    /// `None`: this owner keeps the VIP.
-    pub(super) fn verdict(&self, basis: Basis) -> Option<Verdict> {
-        match self.other {
-            Some(other) if self.release.marks_footing() => self.by_adverts(other),
-            Some(other) => self.by_adverts_without_footing(other, basis),
-            None => Some(self.by_answers(basis)),
-        }
-    }
-
-    fn by_adverts(&self, other: Claim) -> Option<Verdict> {
+    /// Why this owner gives way at once to the one with this claim and name. `None`: it keeps the VIP.
+    pub(super) fn by_adverts(&self, other: Claim, name: String) -> Option<Handover> {
         let incumbent = match (self.own.footing, other.footing) {
             (own, other) if own == other => Incumbent::Neither,
-            (Footing::Unconfirmed, _) if other.is_candidate => {
-                return Some((Duration::ZERO, Handover::CutOff));
-            }
+            (Footing::Unconfirmed, _) if other.is_candidate => return Some(Handover::CutOff(name)),
             (_, Footing::Unconfirmed) if self.own.is_candidate => return None,
             (Footing::Alone, _) => Incumbent::ThisNode,
             (_, Footing::Alone) => Incumbent::OtherNode,
             _ => Incumbent::Neither,
         };
-        (self.is_outranked)(incumbent).then_some((Duration::ZERO, Handover::SecondOwner))
-    }
-
-    fn by_adverts_without_footing(&self, other: Claim, basis: Basis) -> Option<Verdict> {
-        let may_yield = self.release.yields_if_unconfirmed();
-
-        // An owner with a higher term may have started blind, and an unhealthy one hands over at once.
-        if may_yield && basis.is_unconfirmed && other.term <= self.own.term && other.is_candidate {
-            return Some((Duration::ZERO, Handover::CutOff));
-        }
-
-        let grace = if may_yield { UNMARKED_GRACE } else { Duration::ZERO };
-        (self.is_outranked)(Incumbent::Neither).then_some((grace, Handover::SecondOwner))
+        (self.is_outranked)(incumbent).then_some(Handover::SecondOwner(name))
     }
 
     /// Each may believe that it ranks first. So both would give way in the end, but in turns.
-    fn by_answers(&self, basis: Basis) -> Verdict {
-        if basis.is_unconfirmed && self.release.yields_if_unconfirmed() {
+    pub(super) fn by_answers(&self, basis: Basis) -> Verdict {
+        if basis.is_unconfirmed {
             return (Duration::ZERO, Handover::CutOff);
         }
         if basis.is_blind && !self.preempt {

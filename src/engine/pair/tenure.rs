@@ -195,17 +195,20 @@ impl Tenure {
     }
 
     /// Why this owner must give way now. `name`: that of the other one. `None`: it keeps the VIP for now.
-    pub fn reason_to_yield(&self, contest: &Contest, name: String, now: Instant) -> Option<Handover> {
-        let State::Contested { since, .. } = self.state else { return None };
+    pub fn reason_to_yield(&self, contest: &Contest, name: String) -> Option<Handover> {
+        if !self.is_contested() {
+            return None;
+        }
+        if let Some(other) = contest.other {
+            return contest.by_adverts(other, name);
+        }
+
         let basis = contest::Basis { is_unconfirmed: self.is_unconfirmed(), is_blind: self.is_blind() };
-        let (patience, reason) = contest.verdict(basis)?;
+        let (patience, reason) = contest.by_answers(basis);
 
         // Only a new answer shows that the other owner has not given way meanwhile.
-        let length = match contest.other {
-            Some(_) => now.since(since),
-            None => self.answers.map(|(first, last)| last.since(first))?,
-        };
-        (length >= patience).then(|| reason(name))
+        let (first, last) = self.answers?;
+        (last.since(first) >= patience).then(|| reason(name))
     }
 
     /// Whether an announcement that is due may be sent. It would draw the clients of another owner, unless this is a takeover.
@@ -282,12 +285,11 @@ impl Tenure {
         self.answers.map(|(_, last)| last + STOPPED_AFTER)
     }
 
-    /// When the time alone changes a step, or a verdict by adverts.
+    /// When the time alone changes a step.
     pub fn next(&self, now: Instant) -> Next {
         let end = match self.state {
             State::Sole(Basis::Blind { until }) => Some(until),
-            State::Contested { since, .. } => Some(since + contest::UNMARKED_GRACE),
-            State::Backup | State::Sole(_) => None,
+            State::Backup | State::Sole(_) | State::Contested { .. } => None,
         };
         Next::changes(&[end, self.stopped_at(), self.interlude.ends_at()], now)
     }

@@ -87,7 +87,7 @@ impl LastLoss {
         if let Some((_, cause, is_outranked)) = self.release.as_ref().filter(|(by, ..)| *by == owner) {
             return Some((cause.clone(), *is_outranked));
         }
-        // Earlier releases name no cause, and the message can be lost.
+        // The message with the cause can be lost.
         let (name, record) =
             (view.name_of(owner.0), view.election.peers.get(owner.0).and_then(|peer| peer.record()));
         let cause = match record {
@@ -131,9 +131,7 @@ impl LastLoss {
             let is_at_once = loss.noticed_at == view.now && loss.silence.is_none();
             is_at_once && (term <= loss.owner.1 || node == loss.owner.0)
         };
-        let notes_itself = node != view.me()
-            && view.needs_no_grants()
-            && view.of(node).release().begins_term_after_contest();
+        let notes_itself = node != view.me() && view.needs_no_grants();
         if notes_itself && loss.is_some_and(has_remained) {
             return;
         }

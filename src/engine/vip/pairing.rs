@@ -3,7 +3,6 @@
 use super::Vip;
 use super::address_probe::Need;
 use super::ranking;
-use crate::compat::Release;
 use crate::election::peers::Peer;
 use crate::pair::{
     self, Claim, Conditions, Contest, Decision, Evidence, Footing, Interest, Lookout, Network, Probes,
@@ -13,8 +12,8 @@ use crate::reason::{Handover, Ineligible, OwnerReason};
 use crate::schedule::Next;
 use crate::time::Instant;
 use crate::view::View;
+use haclusterd_proto::Term;
 use haclusterd_proto::cluster::Bid;
-use haclusterd_proto::{NodeId, Term};
 
 /// The VIP's part in its [`Segment`].
 impl Vip {
@@ -205,7 +204,7 @@ impl Vip {
     /// P8: makes this node the successor of the other owner, for the history and for programs that compare terms.
     fn begin_next_term(&mut self, view: &View) {
         let (Some(other), Some(own)) = (view.election.voters.other(), self.held_term()) else { return };
-        if !self.is_owned_here() || !release_of(other, view).begins_term_after_contest() {
+        if !self.is_owned_here() {
             return;
         }
 
@@ -236,19 +235,16 @@ impl Vip {
         }
     }
 
-    /// What this node's adverts say about its basis. Earlier releases would misread it.
+    /// What this node's adverts say about its basis.
     pub(super) fn footing(&self, view: &View) -> Footing {
-        match view.election.voters.other() {
-            Some(other) if release_of(other, view).marks_footing() => self.tenure.footing(),
-            _ => Footing::Usual,
-        }
+        if view.election.voters.other().is_some() { self.tenure.footing() } else { Footing::Usual }
     }
 
     /// Whether the other voter advertises that it has served the VIP without this node.
     pub(super) fn other_was_alone(&self, view: &View) -> bool {
         let Some(other) = view.election.voters.other() else { return false };
         let claim = self.bids(view).of(view.of(other)).and_then(Claim::of);
-        view.is_alive(other) && release_of(other, view).marks_footing() && claim.is_some_and(Claim::is_alone)
+        view.is_alive(other) && claim.is_some_and(Claim::is_alone)
     }
 
     /// Why this node must stop because the other voter owns the VIP too. `None`: it keeps the VIP for now.
@@ -264,13 +260,12 @@ impl Vip {
         let contest = Contest {
             own: Claim::of(&own)?,
             other: bid.and_then(Claim::of).filter(|_| view.of(other).is_present()),
-            release: release_of(other, view),
             is_outranked: &is_outranked,
             preempt: self.config.preempt,
             is_unhealthy: fitness.standing(view.me()).failure.is_some(),
             has_lower_id: view.me() < other,
         };
-        self.tenure.reason_to_yield(&contest, view.name_of(other), view.now)
+        self.tenure.reason_to_yield(&contest, view.name_of(other))
     }
 
     /// When the time alone changes the tenure, or the need for probes.
@@ -281,9 +276,4 @@ impl Vip {
         };
         probes.min(self.tenure.next(view.now))
     }
-}
-
-/// The rules that both voters have.
-fn release_of(other: NodeId, view: &View) -> Release {
-    view.own().release().min(view.of(other).release())
 }

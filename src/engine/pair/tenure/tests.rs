@@ -4,7 +4,6 @@
 //! other host may be missing, a node takes over whenever it knows of no owner, and nodes restart.
 
 use super::*;
-use crate::compat::Release;
 use crate::pair::Incumbent;
 use haclusterd_proto::VipId;
 use haclusterd_proto::cluster::Bid;
@@ -20,9 +19,6 @@ const LONG: Duration = Duration::from_secs(15);
 struct Site {
     priorities: [u8; 2],
     preempt: bool,
-    release: Release,
-    /// The table only compares terms, so each node always has the same one.
-    terms: [Term; 2],
 }
 
 /// The parts of a bid that change.
@@ -61,13 +57,12 @@ enum Event {
     /// The other host has answered for as long as any patience lasts.
     KeepsGettingAnswers,
     AnswersEnd,
-    GraceEnds,
     BlindnessEnds,
     TakesOver,
     Restarts,
 }
 
-const EVENTS: [Event; 11] = [
+const EVENTS: [Event; 10] = [
     Event::Advertises,
     Event::Receives,
     Event::MissesAdverts,
@@ -75,7 +70,6 @@ const EVENTS: [Event; 11] = [
     Event::GetsAnswer,
     Event::KeepsGettingAnswers,
     Event::AnswersEnd,
-    Event::GraceEnds,
     Event::BlindnessEnds,
     Event::TakesOver,
     Event::Restarts,
@@ -116,9 +110,7 @@ impl Pair {
         let advert = Advert { holds: node.holds, priority: Some(priority), ready: true };
 
         let mut bid = advert.bid();
-        if self.site.release.marks_footing() {
-            node.tenure.footing().mark(&mut bid);
-        }
+        node.tenure.footing().mark(&mut bid);
         Advert { priority: bid.priority, ready: bid.ready, ..advert }
     }
 
@@ -144,10 +136,10 @@ impl Pair {
                 node.tenure.answers = Some((long_ago, NOW));
             }
             (Event::AnswersEnd, _) => node.tenure.answers = None,
-            (Event::GraceEnds, State::Contested { since, .. }) => *since = long_ago,
             (Event::BlindnessEnds, State::Sole(Basis::Blind { until })) => *until = NOW,
             (Event::TakesOver, _) if may_take_over => {
-                node.holds = Some(self.site.terms[at]);
+                // The table does not depend on terms.
+                node.holds = Some(Term(1));
                 node.tenure = Tenure::at_takeover(&node.evidence(Segment::InContact).unwrap(), NOW);
             }
             (Event::Restarts, _) => *node = Node::default(),
@@ -175,14 +167,13 @@ impl Pair {
         let contest = Contest {
             own: Claim::of(&own.bid()).unwrap(),
             other: evidence.last_claim.filter(|_| evidence.is_alive),
-            release: site.release,
             is_outranked: &is_outranked,
             preempt: site.preempt,
             is_unhealthy: false,
             has_lower_id: at == 0,
         };
 
-        if node.tenure.reason_to_yield(&contest, String::new(), NOW).is_some() {
+        if node.tenure.reason_to_yield(&contest, String::new()).is_some() {
             (self.nodes[at].holds, self.nodes[at].tenure) = (None, Tenure::default());
         }
     }
@@ -194,7 +185,7 @@ impl Pair {
     /// From now on, all adverts arrive, also those that are late. Returns the number of owners after each exchange.
     fn meet(mut self) -> [usize; 4] {
         std::array::from_fn(|_| {
-            for event in [Event::Receives, Event::Advertises, Event::Receives, Event::GraceEnds] {
+            for event in [Event::Receives, Event::Advertises, Event::Receives] {
                 (0..2).for_each(|at| self.apply(event, at));
             }
             // The second candidate waits for the first one.
@@ -216,12 +207,8 @@ impl Pair {
     /// Leaves out what no decision of ownership depends on.
     fn key(&self) -> impl Hash + Eq + use<> {
         self.nodes.each_ref().map(|Node { tenure, holds, heard, is_in_contact, coming }| {
-            let since = match tenure.state {
-                State::Contested { since, .. } => Some(since),
-                State::Backup | State::Sole(_) => None,
-            };
             let basis = tenure.basis().as_ref().map(discriminant);
-            (since, basis, tenure.answers, *holds, *heard, *is_in_contact, *coming)
+            (tenure.is_contested(), basis, tenure.answers, *holds, *heard, *is_in_contact, *coming)
         })
     }
 }
@@ -243,14 +230,14 @@ fn explore(site: Site, mut check: impl FnMut(&Pair)) {
     }
 }
 
-fn assert_one_owner_remains(priorities: [u8; 2], preempt: bool, release: Release, terms: [u64; 2]) {
+fn assert_one_owner_remains(priorities: [u8; 2], preempt: bool) {
     let mut contests = 0;
-    explore(Site { priorities, preempt, release, terms: terms.map(Term) }, |pair| {
+    explore(Site { priorities, preempt }, |pair| {
         contests += usize::from(pair.owners() == 2);
         assert_eq!(pair.clone().meet()[1..], [1; 3], "{pair:#?}");
 
         // The VIP does not even lose its owner for a moment.
-        if pair.owners() == 2 && release.marks_footing() {
+        if pair.owners() == 2 {
             assert_eq!(pair.clone().meet_at_once(), 1, "{pair:#?}");
         }
     });
@@ -260,14 +247,6 @@ fn assert_one_owner_remains(priorities: [u8; 2], preempt: bool, release: Release
 #[test]
 fn exactly_one_owner_remains_once_the_nodes_are_in_contact() {
     for (priorities, preempt) in [([100, 100], true), ([100, 150], true), ([100, 150], false)] {
-        assert_one_owner_remains(priorities, preempt, Release::THIS, [1, 1]);
+        assert_one_owner_remains(priorities, preempt);
     }
-}
-
-#[test]
-fn exactly_one_owner_remains_by_the_rules_of_earlier_releases() {
-    for terms in [[1, 1], [1, 2], [2, 1]] {
-        assert_one_owner_remains([100, 100], true, Release::parse("0.3.0"), terms);
-    }
-    assert_one_owner_remains([100, 150], false, Release::parse("0.2.0"), [1, 1]);
 }
