@@ -275,17 +275,6 @@ fn member_beside_two_chosen_voters_is_no_backup() {
 }
 
 #[test]
-fn member_of_an_earlier_release_may_be_the_backup_of_a_virtual_router() {
-    let mut world = started(3, |world| {
-        world.routers.push(ROUTER);
-        world.hosts[2].version = "0.1.0+c6f502c";
-        world.adjust = |at, config| config.routers.retain(|_| at < 2);
-    });
-    standby(&mut world, 1);
-    all_show(&world, &[]);
-}
-
-#[test]
 fn witness_alone_offers_no_recovery() {
     let mut world = started(3, |world| world.hosts[2].is_witness = true);
     (0..2).for_each(|at| world.power_off(at));

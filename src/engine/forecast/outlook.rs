@@ -100,9 +100,6 @@ impl<'a> Outlook<'a> {
     fn server_by_rank(&self, served: Served) -> Server {
         let (view, owner) = (self.view, served.owner(self.view));
         match (served, owner) {
-            (_, Server::Outsider(_)) if self.lost.iter().any(|node| view.of(*node).hides_routers()) => {
-                self.next(served)
-            }
             (_, Server::Outsider(_)) => owner,
             (Served::Router(router), Server::Node(node)) if !self.lost.contains(&node) => {
                 if router.is_dead_on(node, view) { Server::Nobody } else { owner }
@@ -139,14 +136,6 @@ impl<'a> Outlook<'a> {
                 match backups.max() {
                     Some((_, node)) if router.is_dead_on(node, view) => Server::Nobody,
                     Some((_, node)) => Server::Node(node),
-                    None if view
-                        .election
-                        .peers
-                        .iter()
-                        .any(|(node, _)| self.remains(node) && view.of(node).hides_routers()) =>
-                    {
-                        Server::Unknown
-                    }
                     None if ranks(router, view).count() > 1 => Server::Nobody,
                     None => Server::Unknown,
                 }

@@ -237,12 +237,6 @@ impl<'a> PeerFacts<'a> {
         self.record().unwrap_or(&self.view.node.config.record).release()
     }
 
-    /// Whether it may have virtual routers without reporting them.
-    pub fn hides_routers(self) -> bool {
-        self.record().is_some_and(|record| !record.release().reports_routers())
-            && !self.view.election.is_witness(self.node)
-    }
-
     /// `None`: it reports no such virtual router.
     pub fn router(self, id: VipId) -> Option<RouterRank> {
         self.readiness()?.router(id)
@@ -457,9 +451,7 @@ impl<'a> PeerFacts<'a> {
 
     /// Whether the service of this virtual router is known to be down there.
     pub fn is_router_dead(self, router: VipId, tracks: Option<&[Track]>) -> bool {
-        self.worst_degree(tracks) == Some(Degree::Down)
-            && !self.answers_anyway(router, tracks)
-            && self.release().reports_answering_routers()
+        self.worst_degree(tracks) == Some(Degree::Down) && !self.answers_anyway(router, tracks)
     }
 
     /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.

@@ -259,8 +259,8 @@ impl RouterState {
         for peer in view.active().filter(|peer| !view.election.is_witness(peer.node())) {
             let rank = match peer.record() {
                 _ if peer.is_me() => Some(self.rank()),
-                Some(_) if !peer.hides_routers() => peer.router(self.id()),
-                _ => continue,
+                Some(_) => peer.router(self.id()),
+                None => continue,
             };
             let priority = rank.and_then(|rank| rank.priority);
             priorities.push(VipPriority { node: view.name_of(peer.node()), priority });
