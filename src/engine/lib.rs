@@ -52,7 +52,6 @@ mod pair;
 pub mod pool;
 mod port_tests;
 mod probe_turns;
-pub mod rank;
 pub mod reason;
 mod relays;
 mod report;

@@ -21,7 +21,6 @@ const FLAWS: [(&str, Subject, i16); 5] = [
     ("cache", Subject::Port, -5),
     ("uplink", Subject::Network, -15),
 ];
-const EARLIER_RELEASE: &str = "0.2.0+1d7c95e";
 
 fn configure(at: usize, config: &mut Config) {
     config.record.base_priority = 150 - 10 * at as u8;
@@ -36,13 +35,9 @@ fn report(site: &mut Site, at: usize, check: &str, outcome: Outcome) {
     site.world.feed(at, Input::Check { name: check.into(), part: String::new(), outcome });
 }
 
-/// `earlier`: the node that has the earlier release.
-fn site(plan: Plan, earlier: Option<usize>) -> Site {
+fn site(plan: Plan) -> Site {
     let mut site = Site::new(plan, None, PRIVATE);
     site.world.adjust = configure;
-    if let Some(at) = earlier {
-        site.world.hosts[at].version = EARLIER_RELEASE;
-    }
 
     for at in 0..site.world.hosts.len() {
         site.world.reload(at);
@@ -70,12 +65,12 @@ fn hold_down(site: &mut Site, at: usize) {
 }
 
 /// A site with random settings and faults, after it has come to rest.
-fn random_site(seed: u64, is_mixed: bool) -> Site {
+fn random_site(seed: u64) -> Site {
     let mut rng = Rng::with_seed(seed);
     let nodes = rng.usize(2..=4);
     let weight = rng.choice([0, -5, -25, -60, 25]).unwrap();
     let plan = Plan { weight, strict_health: rng.bool(), preempt: rng.u8(..4) > 0, ..one_vip(seed, nodes) };
-    let mut site = site(plan, is_mixed.then_some(seed as usize % nodes));
+    let mut site = site(plan);
 
     for at in (0..nodes).rev() {
         if at > 0 && rng.u8(..3) == 0 {
@@ -115,7 +110,7 @@ fn owner(site: &Site) -> usize {
 #[test]
 fn clients_are_served_if_any_node_can_unless_the_weights_say_otherwise() {
     for seed in part_of(seeds()) {
-        let site = random_site(seed, false);
+        let site = random_site(seed);
         let (plan, hosts) = (&site.world.plan, &site.world.hosts);
         let members = status(&site.world, 0).members;
         let is_served = site.answered_by().is_some();
@@ -141,9 +136,9 @@ fn clients_are_served_if_any_node_can_unless_the_weights_say_otherwise() {
 }
 
 #[test]
-fn vip_comes_to_rest_beside_a_node_of_the_earlier_release() {
+fn all_nodes_show_the_same_order() {
     for seed in part_of(seeds()) {
-        let site = random_site(seed, true);
+        let site = random_site(seed);
         let order = |at| site.status(at).ranking.iter().map(|rank| rank.node.clone()).collect::<Vec<_>>();
         for at in 1..site.world.hosts.len() {
             assert_eq!(order(at), order(0), "seed {seed}");
@@ -156,7 +151,7 @@ fn all_that_explain_predicts_moves_the_vip_to_the_next_owner() {
     let mut tried = [0; 3];
 
     for seed in seeds() {
-        let mut site = random_site(seed, false);
+        let mut site = random_site(seed);
         let owner = owner(&site);
         let vip = site.status(0);
         let Some(next) = vip.next_owner.as_deref().and_then(|node| vip.rank_of(node)) else { continue };
@@ -187,7 +182,7 @@ fn all_that_explain_predicts_moves_the_vip_to_the_next_owner() {
 fn flaw_and_hold_down_keep_no_vip_on_a_dead_service() {
     for (weight, strict_health) in [(0, true), (-20, true), (0, false), (-20, false)] {
         for has_flaw in [true, false] {
-            let mut site = site(Plan { weight, strict_health, ..one_vip(1, 2) }, None);
+            let mut site = site(Plan { weight, strict_health, ..one_vip(1, 2) });
             if has_flaw {
                 report(&mut site, 1, "disk", Outcome::Certain("full".into()));
             } else {
@@ -276,7 +271,7 @@ fn fail_script(site: &mut Site, at: usize, outage: &Outage) {
 
 #[test]
 fn dead_node_that_the_weights_put_next_is_no_promise() {
-    let mut site = site(Plan { weight: -5, strict_health: false, ..one_vip(1, 3) }, None);
+    let mut site = site(Plan { weight: -5, strict_health: false, ..one_vip(1, 3) });
     kill_nginx(&mut site, 1);
     site.run(5 * SECOND);
 
@@ -287,7 +282,7 @@ fn dead_node_that_the_weights_put_next_is_no_promise() {
 /// G5: only the owner, which is in hold-down, keeps the dead node behind the third one.
 #[test]
 fn dead_node_that_would_be_first_without_the_owner_is_no_promise() {
-    let mut site = site(Plan { weight: -25, strict_health: false, ..one_vip(1, 3) }, None);
+    let mut site = site(Plan { weight: -25, strict_health: false, ..one_vip(1, 3) });
     report(&mut site, 2, "uplink", Outcome::Certain("broken".into()));
     hold_down(&mut site, 1);
     kill_nginx(&mut site, 0);
@@ -342,7 +337,7 @@ fn owner_behind_a_broken_path_is_only_called_silent_if_it_has_failed() {
 
 #[test]
 fn priorities_and_reasons_are_the_present_ones() {
-    let mut site = site(Plan { preempt: false, ..one_vip(1, 3) }, None);
+    let mut site = site(Plan { preempt: false, ..one_vip(1, 3) });
     site.set_firewall([2], Firewall::Closed);
     site.world.adjust = |at, config| {
         configure(at, config);

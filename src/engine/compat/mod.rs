@@ -6,9 +6,6 @@
 //! by their names, and knows no version.
 
 mod joins;
-mod order;
 mod voters;
 
-pub(crate) use haclusterd_proto::compat::Release;
 pub(crate) use joins::{has_joined_lately, witness_join};
-pub(crate) use order::Grouping;

@@ -3,7 +3,7 @@
 //! | Source | Facts | Counts |
 //! |---|---|---|
 //! | advert, also relayed | presence, hold-down, whether it is unhealthy | until the next one |
-//! | member record, by gossip | standby, the state of each check, release | until the next one |
+//! | member record, by gossip | standby, the state of each check | until the next one |
 //! | findings | how badly checks fail | for three adverts to all members |
 //! | reach | port tests, links | for three rounds of tests |
 //! | readiness | harmless failures, gateway, virtual routers | as long, but time only passes while adverts arrive |
@@ -11,7 +11,6 @@
 //! Leases do not depend on this file. They read the adverts themselves.
 
 use super::View;
-use crate::compat::Release;
 use crate::election::peers::Peer;
 use crate::interface::VipConfig;
 use crate::interface::checks::Track;
@@ -210,7 +209,7 @@ impl<'a> PeerFacts<'a> {
         self.peer.map_or(&[], Peer::bids)
     }
 
-    // Configuration and release.
+    // Configuration.
 
     /// What another node has published about itself. `None`: that has not arrived.
     pub fn record(self) -> Option<&'a MemberRecord> {
@@ -230,11 +229,6 @@ impl<'a> PeerFacts<'a> {
         self.record().is_some_and(|record| {
             record.config_digest != own.config_digest || record.settings != own.settings
         })
-    }
-
-    /// Until its record has arrived, it counts as having this node's release.
-    pub fn release(self) -> Release {
-        self.record().unwrap_or(&self.view.node.config.record).release()
     }
 
     /// `None`: it reports no such virtual router.

@@ -18,7 +18,7 @@ use haclusterd_proto::reach::Reach;
 
 /// How badly the checks of a node fail. Less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Severity {
+pub(crate) struct Severity {
     /// They leave it no priority. That is worse than each failure of a check with a weight.
     pub is_fatal: bool,
     /// Whether the service is down, or only its page fails.

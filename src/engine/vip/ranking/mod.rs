@@ -15,12 +15,10 @@ mod rules;
 mod switchover;
 
 pub(crate) use fitness::Fitness;
-pub use fitness::Severity;
+pub(crate) use fitness::Severity;
 pub(crate) use health::Health;
 pub(super) use memo::{Kept, Memo};
 pub(crate) use place::{Offer, Place};
-pub use rules::Key;
-pub(crate) use rules::Order;
 pub(super) use switchover::Switchover;
 
 use crate::pair::Incumbent;
@@ -28,6 +26,7 @@ use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::Mode;
 use haclusterd_proto::ranking::Service;
+use rules::Order;
 
 /// The order of the nodes for one VIP.
 #[derive(Clone)]

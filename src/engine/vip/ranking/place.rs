@@ -1,8 +1,8 @@
 //! All facts about one node that decide on its rank for a VIP.
 
-use super::{Fitness, Health};
-use crate::compat::Release;
+use super::{Fitness, Health, Severity};
 use crate::election::jitter::rendezvous;
+use haclusterd_proto::ranking::Service;
 use haclusterd_proto::{NodeId, Priority, VipId};
 
 /// What a node says about itself for one VIP.
@@ -26,7 +26,6 @@ pub(crate) struct Place {
     pub health: Health,
     /// G7: the voters would grant it the VIP. They refuse a node with an earlier voter set, although it calls itself ready.
     pub(super) gets_lease: bool,
-    pub release: Release,
     /// It owns the VIP, which has `preempt = false`.
     pub(super) keeps_vip: bool,
     /// It owns the VIP, and `spread` is not set.
@@ -47,7 +46,6 @@ impl Place {
             bid,
             health: Health::default(),
             gets_lease: true,
-            release: Release::THIS,
             keeps_vip: bid.is_incumbent && !preempt,
             wins_ties: bid.is_incumbent,
             is_in_subnet: None,
@@ -61,7 +59,6 @@ impl Place {
         let mut place = Place::plain(node, bid, fitness.bids.tie_breaker(), fitness.config.preempt);
         place.health = fitness.health(node, bid.is_incumbent);
         place.gets_lease = !peer.has_old_voters();
-        place.release = peer.release();
         place.wins_ties &= !fitness.view.node.config.spread;
         place.is_in_subnet = fitness.is_in_subnet(node);
         place.preference = fitness.preference(node);
@@ -72,6 +69,16 @@ impl Place {
     pub(super) fn count_as_owner(&mut self, fitness: &Fitness) {
         self.keeps_vip = !fitness.config.preempt;
         self.wins_ties = !fitness.view.node.config.spread;
+    }
+
+    /// How badly the node fails, as the rules see it. Less is better.
+    pub(super) fn grade(&self) -> (Service, Option<Severity>) {
+        (self.health.group(), self.health.severity())
+    }
+
+    /// Whether clients would get more from this node than from `other`.
+    pub(super) fn serves_better(&self, other: &Place) -> bool {
+        self.health.service() < other.health.service()
     }
 
     /// Its effective priority. 0: it is no candidate.

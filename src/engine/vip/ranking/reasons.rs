@@ -94,7 +94,7 @@ impl Ranking {
     ) -> Option<OwnerReason> {
         let Fitness { config, view, .. } = *fitness;
         let owner = self.owner()?;
-        let serves_best = self.best_except(owner).is_some_and(|best| self.order.serves_better(owner, best));
+        let serves_best = self.best_except(owner).is_some_and(|best| owner.serves_better(best));
         if owner.bid.priority.is_none()
             || (!serves_best && self.ready().all(|place| !place.health.is_sound()))
         {
@@ -154,10 +154,9 @@ impl Ranking {
         let name = view.name_of(best.node);
         let is_healthy = own.health.is_sound();
 
-        if own.health.standing.failure == Some(Degree::Page) && self.order.grade(own) < self.order.grade(best)
-        {
+        if own.health.standing.failure == Some(Degree::Page) && own.grade() < best.grade() {
             OwnerReason::LeastUnhealthy(view.name_of(own.node))
-        } else if !is_healthy && self.order.serves_better(own, best) {
+        } else if !is_healthy && own.serves_better(best) {
             OwnerReason::StillAnswers(view.name_of(own.node))
         } else if !is_healthy && !best.health.is_sound() {
             OwnerReason::NoneHealthy

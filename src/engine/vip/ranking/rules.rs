@@ -3,7 +3,6 @@
 //! A new rule is a row in [`RULES`], and perhaps a field of [`Place`]. The election, the forecasts and `explain` follow it.
 
 use super::{Place, Severity};
-use crate::compat::Grouping;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::ranking::Service;
@@ -18,7 +17,7 @@ struct Rule {
 /// The first rule that makes a difference decides.
 const RULES: &[Rule] = &[
     Rule { penalty: |it, _| it.bid.priority.is_none().into(), reason: |_| "it is no candidate".into() },
-    Rule { penalty: |it, order| order.group(it) as u64, reason: |it| it.health.reason() },
+    Rule { penalty: |it, _| it.health.group() as u64, reason: |it| it.health.reason() },
     Rule { penalty: |it, _| severity_penalty(it.health.severity()), reason: |it| it.health.reason() },
     Rule { penalty: |it, _| it.health.cloud_refuses.into(), reason: |it| it.health.reason() },
     Rule { penalty: |it, _| (!it.bid.is_pinned).into(), reason: |_| "an operator has moved the VIP".into() },
@@ -59,12 +58,11 @@ fn severity_penalty(severity: Option<Severity>) -> u64 {
 
 /// Sort key of a candidate: the one with the smallest key should own the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key([u64; RULES.len()], NodeId);
+struct Key([u64; RULES.len()], NodeId);
 
 /// The rules that apply among certain nodes.
 #[derive(Clone, Copy)]
-pub(crate) struct Order {
-    grouping: Grouping,
+pub(super) struct Order {
     prefers_subnet: bool,
 }
 
@@ -76,17 +74,11 @@ pub(super) fn sort(places: &mut [Place]) -> Order {
 }
 
 impl Order {
-    /// For nodes of which neither the service nor the subnets are known.
-    pub const UNGROUPED: Order = Order { grouping: Grouping::Single, prefers_subnet: false };
-
     fn among(places: &[Place]) -> Order {
-        let deciding = places.iter().filter(|place| place.bid.priority.is_some() || place.bid.is_incumbent);
-        let grouping = Grouping::shared_by(deciding.map(|place| place.release));
-
         // On some sites, only the VIP is in its subnet.
         let is_any_in_subnet =
             places.iter().any(|it| it.is_in_subnet == Some(true) && it.bid.priority.is_some());
-        Order { grouping, prefers_subnet: is_any_in_subnet && grouping.prefers_subnet() }
+        Order { prefers_subnet: is_any_in_subnet }
     }
 
     pub fn sort(self, places: &mut [Place]) {
@@ -94,29 +86,15 @@ impl Order {
         self.put_serving_nodes_first(places);
     }
 
-    pub fn key(self, place: &Place) -> Key {
+    fn key(self, place: &Place) -> Key {
         Key(std::array::from_fn(|at| (RULES[at].penalty)(place, self)), place.node)
-    }
-
-    pub(super) fn group(self, place: &Place) -> Service {
-        self.grouping.group(place.health.group())
-    }
-
-    /// How badly the node fails, as the rules see it. Less is better.
-    pub(super) fn grade(self, place: &Place) -> (Service, Option<Severity>) {
-        (self.group(place), place.health.severity())
-    }
-
-    /// Whether clients would get more from `place` than from `other`, and all candidates act on that.
-    pub(super) fn serves_better(self, place: &Place, other: &Place) -> bool {
-        self.grouping.compares_service() && place.health.service() < other.health.service()
     }
 
     /// G5: a node whose failure the rules ignore may only stay first by the operator's own order, not by another node's flaw or
     /// hold-down. So it moves behind the first node that overtakes it.
     fn put_serving_nodes_first(self, places: &mut [Place]) {
         for at in 0..places.len() {
-            while places[at].health.service() > self.group(&places[at])
+            while places[at].health.service() > places[at].health.group()
                 && let Some(better) = places[at..].iter().position(|place| self.overtakes(place, &places[at]))
             {
                 places[at..=at + better].rotate_left(1);

@@ -30,7 +30,7 @@ impl<'a> Switchover<'a> {
     pub fn target(&self) -> Option<NodeId> {
         let own = self.ranking.own();
         let first = self.first_choice()?;
-        let serves_better = self.ranking.order.serves_better(first, own);
+        let serves_better = first.serves_better(own);
         let is_down = first.health.severity().is_some_and(|severity| severity.degree == Degree::Down);
         if first.node == own.node || (is_down && !serves_better) {
             return None;
@@ -43,7 +43,7 @@ impl<'a> Switchover<'a> {
         }
 
         // A switchover to a node with the same problem would not help, unless an operator has just asked for it.
-        let is_healthier = first.health.is_sound() || self.grade(first) < self.grade(own) || serves_better;
+        let is_healthier = first.health.is_sound() || first.grade() < own.grade() || serves_better;
         (is_asked || (is_healthier && self.is_own_fault())).then_some(first.node)
     }
 
@@ -66,10 +66,6 @@ impl<'a> Switchover<'a> {
         first.filter(|place| place.gets_lease)
     }
 
-    fn grade(&self, place: &Place) -> (Service, Option<Severity>) {
-        self.ranking.order.grade(place)
-    }
-
     fn rivals(&self) -> impl Iterator<Item = &Place> {
         self.ranking.rivals().filter(|rival| rival.gets_lease)
     }
@@ -81,20 +77,20 @@ impl<'a> Switchover<'a> {
     /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
     pub fn has_better_host(&self) -> bool {
         let view = self.fitness.view;
-        let (group, severity) = match self.grade(self.ranking.own()) {
+        let (group, severity) = match self.ranking.own().grade() {
             (group, Some(severity)) if !view.node.health.is_fence_late() => (group, severity),
             _ => (Service::Dead, Severity::WORST),
         };
 
         view.admits_new_owners()
-            && self.ahead().any(|rival| rival.bid.is_ready && self.grade(rival) < (group, Some(severity)))
+            && self.ahead().any(|rival| rival.bid.is_ready && rival.grade() < (group, Some(severity)))
             && (severity.degree == Degree::Down || self.is_own_fault())
     }
 
     /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
     pub fn is_last_hope(&self) -> bool {
         let own = self.ranking.own();
-        own.bid.priority.is_some() && self.ahead().all(|place| self.grade(place) >= self.grade(own))
+        own.bid.priority.is_some() && self.ahead().all(|place| place.grade() >= own.grade())
     }
 
     /// Whether clients that do not reach this node might be served by another one.
@@ -114,8 +110,7 @@ impl<'a> Switchover<'a> {
     }
 
     fn answering(&self) -> impl Iterator<Item = &Place> {
-        self.rivals()
-            .filter(|rival| rival.health.is_sound() || self.ranking.order.group(rival) == Service::Impaired)
+        self.rivals().filter(|rival| rival.health.is_sound() || rival.health.group() == Service::Impaired)
     }
 
     /// Whether one of these other nodes would serve the VIP. It need not accept a handover, because it takes a free VIP anyway.
@@ -136,7 +131,7 @@ impl<'a> Switchover<'a> {
         failed.retain(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page));
 
         for rival in self.rivals() {
-            if !rival.health.is_sound() && self.grade(rival) >= self.grade(self.ranking.own()) {
+            if !rival.health.is_sound() && rival.grade() >= self.ranking.own().grade() {
                 continue;
             }
 

@@ -1,7 +1,6 @@
-//! Nodes of 0.3.0 and of this release must have the same order. Otherwise, they could pass a VIP back and forth.
+//! Nodes of 0.6.0 and of this release must have the same order. Otherwise, they could pass a VIP back and forth.
 
 use super::sort;
-use crate::compat::Release;
 use crate::reason::Blockage;
 use crate::vip::ranking::{Health, Offer, Place, Severity};
 use haclusterd_proto::control::Degree;
@@ -13,7 +12,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// A place as 0.3.0 makes and sorts it. This must never follow a change of the rules.
+/// A place as 0.6.0 makes and sorts it. This must never follow a change of the rules.
 #[derive(Clone, Copy)]
 struct Released {
     facts: Place,
@@ -22,7 +21,6 @@ struct Released {
     severity: Option<Severity>,
     is_held_down: bool,
     is_in_subnet: Option<bool>,
-    ranks_by_service: bool,
 }
 
 impl Released {
@@ -57,7 +55,6 @@ impl Released {
             severity,
             is_held_down: standing.is_held_down,
             is_in_subnet: facts.is_in_subnet,
-            ranks_by_service: facts.release.ranks_by_service(),
         }
     }
 
@@ -84,16 +81,8 @@ impl Released {
     }
 
     fn sort(places: &mut [Released]) {
-        let counts = |it: &Released| it.facts.bid.priority.is_some() || it.facts.bid.is_incumbent;
-        if places.iter().any(|it| !it.ranks_by_service && counts(it)) {
-            for place in &mut *places {
-                place.ranks_by_service = false;
-                place.class = Service::Dead;
-            }
-        }
-
         let is_in_subnet = |it: &Released| it.is_in_subnet == Some(true) && it.facts.bid.priority.is_some();
-        if !places.iter().any(|it| is_in_subnet(it) && it.ranks_by_service) {
+        if !places.iter().any(is_in_subnet) {
             places.iter_mut().for_each(|place| place.is_in_subnet = None);
         }
 
@@ -133,11 +122,9 @@ prop_compose! {
         (is_pinned, is_incumbent, preempt) in (weighted(0.1), weighted(0.3), any::<bool>()),
         is_in_subnet: Option<bool>,
         preference in 0..2_usize,
-        is_old in weighted(0.05),
     ) -> Place {
         let bid = Offer { priority, is_ready: true, is_pinned, is_incumbent };
-        let release = Release::parse(if is_old { "0.2.0" } else { "0.3.0" });
-        Place { health, is_in_subnet, preference, release, ..Place::plain(NodeId(id), bid, VipId(1), preempt) }
+        Place { health, is_in_subnet, preference, ..Place::plain(NodeId(id), bid, VipId(1), preempt) }
     }
 }
 
@@ -145,15 +132,15 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
     #[test]
-    fn order_is_that_of_0_3_0(mut places in prop::collection::vec(any_place(), 1..7)) {
+    fn order_is_that_of_0_6_0(mut places in prop::collection::vec(any_place(), 1..7)) {
         let mut released: Vec<Released> = places.iter().copied().map(Released::new).collect();
         Released::sort(&mut released);
-        let order = sort(&mut places);
+        sort(&mut places);
 
         for (place, old) in places.iter().zip(&released) {
             prop_assert_eq!(place.node, old.facts.node);
             prop_assert_eq!(place.health.service(), old.service);
-            prop_assert_eq!(order.grade(place), (old.class, old.severity));
+            prop_assert_eq!(place.grade(), (old.class, old.severity));
         }
     }
 }
