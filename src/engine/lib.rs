@@ -15,7 +15,6 @@
 //! | [`time`], `reason`, `event`, [`addresses`], [`hooks`], `schedule`, `due` | basic types and state machines |
 //! | `interface`, `outbox` | configuration, inputs and actions |
 //! | `election/` | which nodes are alive and vote; grants as a voter and as a candidate |
-//! | `compat/` | the rules of earlier releases |
 //! | `node/` | this node's configuration, checks and host |
 //! | `view` | what a VIP may read of these two |
 //! | `pair/` | the rules for two voters that need no majority |
@@ -32,7 +31,6 @@ pub mod addresses;
 mod advertise;
 pub mod alerts;
 mod command;
-mod compat;
 mod document;
 mod due;
 mod election;

@@ -3,7 +3,6 @@
 //! [`crate::election::voters`] decides how the voter set changes, and [`crate::election::voter`] which bids are granted.
 
 use crate::election::voter::Rules;
-use crate::election::voters::Plan;
 use crate::event::Notice;
 use crate::node::ShutdownPhase;
 use crate::time::Instant;
@@ -62,37 +61,33 @@ impl Engine {
         let is_leaving = matches!(self.node.shutdown, Some(ShutdownPhase::Leaving { .. }));
         let lease = self.election.longest_lease();
         let candidates = self.election.voter_candidates(now);
-        let mut roster = Yielding::new(&self.view(now)).roster();
+        let Some(mut roster) = Yielding::new(&self.view(now)).roster() else { return };
 
-        if let Some(roster) = &mut roster {
-            self.election.take_attendance(roster, now);
-            if let Some(time) = self.node.config.forget_after {
-                roster.overdue = self.election.attendance.absent_for(time, now);
-            }
-            // Any voter may have to yield, and must not begin to wait only then.
-            self.election.voters.note_majority(&candidates, now);
-            if let Some(seats) = self.election.voters.seats()
-                && (roster.has_fallen_back(seats) || roster.succeeded_voter(seats).is_some())
-            {
-                self.election.voters.settle_alone();
-                roster.other_may_serve = self.other_voter_may_serve(now);
-            }
+        self.election.take_attendance(&roster, now);
+        if let Some(time) = self.node.config.forget_after {
+            roster.overdue = self.election.attendance.absent_for(time, now);
         }
+        // Any voter may have to yield, and must not begin to wait only then.
+        self.election.voters.note_majority(&candidates, now);
+        if let Some(seats) = self.election.voters.seats()
+            && (roster.has_fallen_back(seats) || roster.succeeded_voter(seats).is_some())
+        {
+            self.election.voters.settle_alone();
+            roster.other_may_serve = self.other_voter_may_serve(now);
+        }
+
         if self.node.is_stopping() && !is_leaving {
-            if let Some(next) = roster.and_then(|roster| Yielding::new(&self.view(now)).next_yield(&roster))
+            if let Some(next) = Yielding::new(&self.view(now)).next_yield(&roster)
                 && let Some(set) = self.election.voters.propose_yield(&next, lease, now)
             {
                 self.outbox.push(Action::ProposeVoters(set));
             }
             return;
         }
-        let plan = Plan {
-            voters_max: self.node.config.voters_max,
-            leaves: is_leaving,
-            strict: self.node.config.strict_pair,
-        };
+
         let was_two_node = self.view(now).needs_no_grants();
-        if let Some(text) = self.election.voters.give_up(&plan, &candidates, lease, now).map(str::to_owned) {
+        if let Some(text) = self.election.voters.give_up(&roster, &candidates, lease, now).map(str::to_owned)
+        {
             self.outbox.push(Action::WithdrawVoters);
             self.outbox.warn(Notice::ChangeCanceled(text), now);
         }
@@ -100,11 +95,7 @@ impl Engine {
             self.voters_changed(was_two_node, now);
         }
 
-        let next = match &roster {
-            Some(roster) => self.election.voters.next_by(roster, &plan, &candidates, lease, now),
-            None => self.election.voters.next(&plan, &candidates, lease, now),
-        };
-        if let Some(set) = next {
+        if let Some(set) = self.election.voters.next(&roster, is_leaving, &candidates, lease, now) {
             self.outbox.push(Action::ProposeVoters(set));
         }
     }

@@ -29,15 +29,10 @@ impl<'a> Yielding<'a> {
         Yielding { view }
     }
 
-    /// `None`: a member is known to have a release whose voters do not follow the living.
+    /// `None`: this node has no voter set yet.
     pub fn roster(&self) -> Option<Roster> {
         let View { election, now, .. } = *self.view;
         let config = &self.view.node.config;
-        let records =
-            election.peers.iter().filter(|(_, peer)| !peer.left()).filter_map(|(_, peer)| peer.record());
-        if ![&config.record].into_iter().chain(records).all(|record| record.release().has_succession()) {
-            return None;
-        }
 
         let mut nodes: BTreeSet<NodeId> =
             election.peers.iter().map(|(node, _)| node).chain([election.me]).collect();

@@ -44,7 +44,7 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 25] = [
+const ENGINE_MODULES: [&str; 24] = [
     "time",
     "reason",
     "event",
@@ -58,7 +58,6 @@ const ENGINE_MODULES: [&str; 25] = [
     "interface",
     "outbox",
     "election",
-    "compat",
     "node",
     "view",
     "pair",

@@ -18,7 +18,7 @@ use dice::StepChooser;
 use mutation::Mutation;
 use stateright::{Checker, HasDiscoveries, Model, Path, Property};
 use std::time::Instant;
-use world::{Budget, FINISHES_KEPT, Fault, HOSTS, Plan, Start, Step, THIS_RELEASE, TICK, WITNESS, World};
+use world::{Budget, FINISHES_KEPT, Fault, HOSTS, Plan, Start, Step, TICK, WITNESS, World};
 
 /// What must always be true.
 const INVARIANTS: [&str; 3] = [ONE_OWNER, IN_CONTACT, SPARE_IS_IDLE];
@@ -138,7 +138,7 @@ fn describe_path(path: Path<World, Step>) -> String {
 }
 
 fn plan(start: Start, budget: Budget, mutation: Option<Mutation>, walk: bool) -> Plan {
-    Plan { start, budget, mutation, walk, finish: false, release: THIS_RELEASE, forget_after: None }
+    Plan { start, budget, mutation, walk, finish: false, forget_after: None }
 }
 
 /// More faults than a walk can use.
@@ -251,17 +251,6 @@ fn no_change_of_voters_gives_the_vip_two_owners() {
         let (found, _) = random_walks(&format!("{mutation:?}"), world, MAX_WALK_TOTAL, &INVARIANTS);
         assert!(found.is_some(), "{mutation:?}: no two owners found; the model does not cover this rule");
     }
-}
-
-/// A member of release 0.1 selects the earlier voter policy.
-#[test]
-fn no_change_of_voters_beside_release_0_1_gives_the_vip_two_owners() {
-    let budget = Budget { changes: 9, ..ALL_FAULTS };
-    let world = World::new(&Plan { release: "0.1.1", ..plan(Start::Owned, budget, None, true) });
-
-    let (found, seen) = random_walks("walks with release 0.1", world, states() * 2, &INVARIANTS);
-    assert!(found.is_none(), "two owners:\n{}", describe_path(found.unwrap()));
-    assert!(seen.contains(&"voters changed"), "no walk changes the voters");
 }
 
 /// F7: the others forget a host that is cut off, paused or stopped, and it goes on with the voter set that it had.

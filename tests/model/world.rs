@@ -24,8 +24,6 @@ pub const TICK: Duration = Duration::from_millis(50);
 pub const TIMERS: Timers = Timers { advert: TICK, lease: Duration::from_millis(300) };
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 pub const VIP: VipId = VipId(1000);
-/// The release of all hosts, unless the plan names another one.
-pub const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 /// Number of hosts. A and B may own the VIP, and W is a witness. All three vote.
 pub const HOSTS: usize = 3;
 pub const WITNESS: usize = 2;
@@ -87,8 +85,6 @@ pub struct Plan {
     pub finish: bool,
     /// For random walks, which must continue even if they reach the same state again.
     pub walk: bool,
-    /// The version in the hosts' records, which selects the voter policy.
-    pub release: &'static str,
     pub forget_after: Option<Duration>,
 }
 
@@ -102,7 +98,6 @@ impl Plan {
 /// The configuration that all hosts share.
 #[derive(Clone, Copy)]
 struct Settings {
-    release: &'static str,
     voters_max: usize,
     strict_pair: bool,
     forget_after: Option<Duration>,
@@ -228,7 +223,7 @@ pub fn node(at: usize) -> NodeId {
     NodeId([u8::try_from(at).unwrap() + 1; 16])
 }
 
-fn record(at: usize, incarnation: u64, release: &str) -> MemberRecord {
+fn record(at: usize, incarnation: u64) -> MemberRecord {
     let addr = ([10, 0, 0, 1 + u8::try_from(at).unwrap()], 7946).into();
     let incarnation = Incarnation(u128::from(incarnation) << 64 | at as u128);
     let name = ["A", "B", "W"].get(at).map_or_else(|| format!("absent{at}"), ToString::to_string);
@@ -236,7 +231,7 @@ fn record(at: usize, incarnation: u64, release: &str) -> MemberRecord {
         role: if at == WITNESS { Role::Witness } else { Role::Member },
         base_priority: if at == 0 { 150 } else { 100 },
         config_digest: 1,
-        version: release.into(),
+        version: env!("CARGO_PKG_VERSION").into(),
         ..MemberRecord::new(node(at), name, addr, incarnation)
     }
 }
@@ -260,7 +255,7 @@ fn engine(
     let check = CheckConfig::new("nginx", 1, 1, 0);
     let config = Config {
         cluster: CLUSTER,
-        record: record(at, incarnation, settings.release),
+        record: record(at, incarnation),
         timers,
         earlier_lease: Duration::ZERO,
         first_term: None,
@@ -299,7 +294,6 @@ impl World {
             Start::SpareMember => &[0, WITNESS],
         };
         let settings = Settings {
-            release: plan.release,
             voters_max: voters.len(),
             // Commands and recoveries can leave two voters without a majority. For those, the proof assumes that a node
             // that cannot be reached is off, and cuts break that assumption.
@@ -621,7 +615,7 @@ impl World {
         }
         for other in (0..self.members).filter(|other| *other != at) {
             let incarnation = self.hosts.get(other).map_or(1, |host| host.incarnation);
-            self.feed(at, Input::Member(Box::new(record(other, incarnation, self.settings.release))));
+            self.feed(at, Input::Member(Box::new(record(other, incarnation))));
         }
         self.in_flight = flight;
     }

@@ -254,9 +254,6 @@ fn sized_world(seed: u64) -> World {
     if rng.u8(0..8) == 0 {
         world.routers.push(VipId(1));
     }
-    if rng.u8(0..4) == 0 {
-        world.hosts[1].version = "0.1.0";
-    }
     world
 }
 

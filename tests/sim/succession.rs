@@ -98,14 +98,6 @@ fn stops_that_no_yield_would_help_change_no_voter() {
         isolate(world, 1);
         world.stop(1, false);
     });
-    check(cluster(1, 4), |world| {
-        world.hosts[2].version = "0.1.0+c6f502c";
-        world.restart(2, MS);
-        calm(world, 2);
-        world.power_off(2);
-        calm(world, 15);
-        world.stop(1, false);
-    });
 }
 
 #[test]

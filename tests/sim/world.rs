@@ -40,8 +40,6 @@ pub const LAN: Timers = Timers { advert: Duration::from_millis(50), lease: Durat
 pub type Micros = u64;
 pub const MS: Micros = 1000;
 pub const SECOND: Micros = 1_000_000;
-/// The release of each host, unless a test names another one.
-pub const THIS_RELEASE: &str = env!("CARGO_PKG_VERSION");
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const GOSSIP_INTERVAL: Micros = 250 * MS;
 /// Stands for any incarnation. The first one has number 1.
@@ -80,8 +78,6 @@ pub struct Host {
     pub engine: Option<Engine>,
     /// Index of the host whose key and state it has. For a copied host, this is another host.
     identity: usize,
-    /// The version of its next daemon. With that of an earlier release, the voters do not follow the living.
-    pub version: &'static str,
     /// Timers of its configuration.
     pub timers: Timers,
     /// The lease of the running daemon. `timers` may already have another one for the next start.
@@ -344,7 +340,6 @@ impl World {
             .map(|at| Host {
                 engine: None,
                 identity: at,
-                version: THIS_RELEASE,
                 timers: plan.timers,
                 lease: plan.timers.lease,
                 granted: Duration::ZERO,
@@ -552,7 +547,7 @@ impl World {
             role: if host.is_witness && !host.claims_membership { Role::Witness } else { Role::Member },
             base_priority: [150, 100, 100, 90, 80, 70, 60][host.identity.min(6)],
             config_digest: 1,
-            version: host.version.into(),
+            version: env!("CARGO_PKG_VERSION").into(),
             generation: host.generation,
             ..MemberRecord::new(self.id(at), format!("n{at}"), addr, incarnation)
         };

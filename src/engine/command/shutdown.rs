@@ -21,9 +21,7 @@ impl Engine {
     /// Like [`Engine::shutdown`], if no next incarnation is expected.
     pub(crate) fn stop(&mut self, leave: bool, now: Instant) {
         // A copied host must not give the original's vote away.
-        if !self.node.is_stopping()
-            && Yielding::new(&self.view(now)).roster().is_some()
-            && self.is_copy(now) != Some(true)
+        if !self.node.is_stopping() && self.election.voters.set().is_some() && self.is_copy(now) != Some(true)
         {
             self.node.yields_since = Some(now);
             self.outbox.due.members_must_know();

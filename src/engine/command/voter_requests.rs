@@ -6,7 +6,7 @@ pub use haclusterd_proto::problem::REMOVED;
 
 use crate::election::peers::Peer;
 use crate::election::seats::{Seat, Seats};
-use crate::election::voters::VoterChange;
+use crate::election::voter_change::VoterChange;
 use crate::event::Notice;
 use crate::forecast::Outlook;
 use crate::majority::Majority;
@@ -83,7 +83,7 @@ impl<'a> RequestJudge<'a> {
         let (change, text) = match request {
             VoterRequest::Add { name, witness } => {
                 let (node, witness) = (node(name)?, *witness);
-                self.may_add(set, node, witness, name)?;
+                self.may_add(set, node, name)?;
                 let role = if witness { "a voter and a witness" } else { "a voter" };
                 (VoterChange::Add { node, witness }, format!("{name} is {role}"))
             }
@@ -180,15 +180,8 @@ impl<'a> RequestJudge<'a> {
         voters.filter(|node| election.is_alive(*node, now)).count()
     }
 
-    fn may_add(&self, set: &VoterSet, node: NodeId, witness: bool, name: &str) -> Result<(), String> {
+    fn may_add(&self, set: &VoterSet, node: NodeId, name: &str) -> Result<(), String> {
         let View { election, now, .. } = *self.view;
-        // Beside a release of 0.1, a choice would concern all voters.
-        let names_it =
-            Yielding::new(self.view).roster().is_some() || (set.chosen && !Seats::decode(set).is_named(node));
-        if set.contains(node) && election.voters.is_witness(node) == witness && !names_it {
-            return Err(format!("{name} is already a voter"));
-        }
-
         if !set.contains(node) && set.voters.len() >= MAX_VOTERS {
             return Err(format!(
                 "there are already {MAX_VOTERS} voters, the maximum; first run `haclusterd voter remove` for \
@@ -209,8 +202,7 @@ impl<'a> RequestJudge<'a> {
         let View { election, now, .. } = *self.view;
         if !set.contains(node) {
             // The cluster may have replaced it, or could give it a vote later.
-            let could_vote = Yielding::new(self.view).roster().is_some()
-                && Seats::decode(set).seat(node) != Seat::Excluded;
+            let could_vote = Seats::decode(set).seat(node) != Seat::Excluded;
             return if could_vote { Ok(()) } else { Err(format!("{name} is not a voter")) };
         }
 

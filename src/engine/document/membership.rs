@@ -1,7 +1,7 @@
 //! Changes of the cluster document: members, join tokens, voters and cluster settings. Each function makes the next version from the
 //! present one. `Ok(None)`: the document already has the change.
 
-use crate::compat;
+use super::joins;
 use crate::election::seats::{IntendedSize, Removal, Seat, Seats};
 use crate::election::succession::{self, Roster};
 use haclusterd_proto::cluster::VoterSet;
@@ -73,7 +73,7 @@ pub fn admit(
 #[must_use]
 pub fn describe_join(member: &Member) -> String {
     match member.role {
-        Role::Witness => compat::witness_join(&member.name),
+        Role::Witness => joins::witness_join(&member.name),
         Role::Member => format!("{} joined", member.name),
     }
 }
@@ -82,7 +82,7 @@ pub fn describe_join(member: &Member) -> String {
 #[must_use]
 pub fn new_witnesses(document: &Document) -> Vec<NodeId> {
     let witnesses = document.members.iter().filter(|member| member.role == Role::Witness);
-    witnesses.filter(|witness| compat::has_joined_lately(witness, document)).map(Member::node).collect()
+    witnesses.filter(|witness| joins::has_joined_lately(witness, document)).map(Member::node).collect()
 }
 
 /// The voter whose vote this new member will take (F4). `None`: it takes none.

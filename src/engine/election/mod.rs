@@ -16,6 +16,7 @@ pub(crate) mod seats;
 pub(crate) mod succession;
 pub mod terms;
 pub mod voter;
+pub(crate) mod voter_change;
 pub mod voters;
 
 use crate::interface::Config;

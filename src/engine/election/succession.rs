@@ -11,9 +11,9 @@ mod forgetting;
 mod growth;
 
 use super::seats::{IntendedSize, Removal, Seat, Seats};
-use super::voters::{Policy, VoterChange};
+use super::voter_change::VoterChange;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::cluster::{Step, VoterSet};
+use haclusterd_proto::cluster::Step;
 use std::cmp::Reverse;
 
 /// How fit a member is to vote, the worst first.
@@ -358,33 +358,6 @@ impl Roster {
         let mut members: Vec<&Member> = members.collect();
         members.sort_by_key(|member| Reverse((member.stores, member.presence, claim(member, seats))));
         members
-    }
-}
-
-impl Policy for Roster {
-    fn automatic(&self, set: &VoterSet) -> Option<VoterSet> {
-        Some(self.next(&Seats::decode(set))?.encode(set))
-    }
-
-    fn before(&self, _: &VoterSet, _: &VoterChange) -> Option<VoterSet> {
-        None
-    }
-
-    fn requested(&self, set: &VoterSet, change: &VoterChange) -> VoterSet {
-        self.with_change(&Seats::decode(set), change).encode(set)
-    }
-
-    fn without_third(&self, prepare: &VoterSet) -> VoterSet {
-        let mut pair = Seats::decode(prepare);
-        pair.set_voters(&prepare.confirm);
-        pair.step = Step::Plain;
-        pair.is_strict = false;
-        pair.encode(prepare)
-    }
-
-    /// The voter that has returned may have 0.2.0, which would leave its deputy the vote.
-    fn is_half_done(&self, set: &VoterSet) -> bool {
-        self.relieved_deputy(&Seats::decode(set)).is_some()
     }
 }
 

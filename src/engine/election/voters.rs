@@ -7,7 +7,9 @@
 //! that has proposed it decides [`Step::Commit`]. Until the others have confirmed, this node acts by the version before: if the other voter
 //! is lost meanwhile, it must be able to go on alone.
 
-use super::seats::{Removal, Seats};
+use super::seats::Seats;
+use super::succession::Roster;
+use super::voter_change::VoterChange;
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{Step, VoterSet, VoterSetId};
@@ -22,92 +24,6 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const PENDING_TIMEOUT: Duration = Duration::from_secs(25);
 /// Time after which two voters give up a Prepare whose Commit is not decided, for example because a disk has failed.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// A change of the voter set that an operator requests. There is one at a time.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub enum VoterChange {
-    /// The node becomes a voter.
-    Add {
-        /// The new voter.
-        node: NodeId,
-        /// It never owns a VIP.
-        witness: bool,
-    },
-    /// The node is no longer a voter, but stays a member.
-    Remove(NodeId),
-    /// The node is removed from the cluster.
-    Expel(NodeId),
-    /// The voters are chosen automatically again.
-    Automatic,
-    /// Only these nodes vote from now on. An operator vouches that the other voters are powered off.
-    Recover(Vec<NodeId>),
-    /// The cluster should have this number of members.
-    Expect(u8),
-}
-
-impl VoterChange {
-    /// Whether this node loses its vote, if it has one.
-    pub(super) fn takes_vote_of(&self, voter: NodeId) -> bool {
-        match self {
-            VoterChange::Remove(node) | VoterChange::Expel(node) => *node == voter,
-            VoterChange::Recover(keep) => !keep.contains(&voter),
-            VoterChange::Add { .. } | VoterChange::Automatic | VoterChange::Expect(_) => false,
-        }
-    }
-
-    /// `set` with this change and nothing else.
-    pub(crate) fn made_in(&self, set: &VoterSet, plan: &Plan) -> VoterSet {
-        let without =
-            |list: &[NodeId], gone: NodeId| list.iter().copied().filter(|node| *node != gone).collect();
-        let with =
-            |list: &[NodeId], new: NodeId| list.iter().copied().filter(|n| *n != new).chain([new]).collect();
-        let base = VoterSet { step: Step::Plain, chosen: true, strict: plan.strict, ..set.clone() };
-        match self {
-            VoterChange::Add { node, witness } => {
-                let witnesses =
-                    if *witness { with(&set.witnesses, *node) } else { without(&set.witnesses, *node) };
-                let voters = if set.contains(*node) { set.voters.clone() } else { with(&set.voters, *node) };
-                VoterSet { voters, witnesses, ..base }
-            }
-            VoterChange::Remove(node) => VoterSet {
-                voters: without(&set.voters, *node),
-                witnesses: without(&set.witnesses, *node),
-                ..base
-            },
-            VoterChange::Expel(node) => {
-                let mut seats = Seats::decode(set);
-                seats.remove(*node, Removal::ByOperator);
-                VoterSet { step: Step::Plain, strict: plan.strict, ..seats.encode(set) }
-            }
-            VoterChange::Automatic => VoterSet { chosen: false, ..base },
-            VoterChange::Expect(members) => {
-                let mut seats = Seats::decode(set);
-                seats.expect(*members);
-                VoterSet { step: Step::Plain, ..seats.encode(set) }
-            }
-            VoterChange::Recover(keep) => VoterSet {
-                voters: keep.clone(),
-                witnesses: set.witnesses.iter().copied().filter(|node| keep.contains(node)).collect(),
-                step: Step::Recover,
-                chosen: set.chosen,
-                ..base
-            },
-        }
-    }
-
-    fn is_made_in(&self, set: &VoterSet) -> bool {
-        match self {
-            VoterChange::Add { node, witness } => {
-                set.chosen && set.contains(*node) && set.witnesses.contains(node) == *witness
-            }
-            VoterChange::Remove(node) => !set.contains(*node),
-            VoterChange::Expel(node) => set.removed.contains(node),
-            VoterChange::Automatic => !set.chosen,
-            VoterChange::Expect(members) => Seats::decode(set).expected_members == Some(*members),
-            VoterChange::Recover(keep) => set.voters == *keep,
-        }
-    }
-}
 
 #[derive(Clone, Debug, Serialize)]
 struct PendingChange {
@@ -157,35 +73,6 @@ pub struct VoterCandidate {
     pub stamp: VoterSetId,
 }
 
-/// What the next version should be like.
-#[derive(Clone, Copy, Debug)]
-pub struct Plan {
-    /// Maximum number of voters that are chosen automatically.
-    pub voters_max: usize,
-    /// This node leaves the cluster.
-    pub leaves: bool,
-    /// Two voters need a majority, which is both (`on_minority = "release"`).
-    pub strict: bool,
-}
-
-/// Says which voter set should follow. [`Voters`] decides when it may be proposed, and adds the steps of S3.
-pub(crate) trait Policy {
-    /// The next version that needs no operator. `None`: the voters stay.
-    fn automatic(&self, set: &VoterSet) -> Option<VoterSet>;
-
-    /// A version that must precede the operator's change. `None`: there is none.
-    fn before(&self, set: &VoterSet, change: &VoterChange) -> Option<VoterSet>;
-
-    /// The version with the operator's change.
-    fn requested(&self, set: &VoterSet, change: &VoterChange) -> VoterSet;
-
-    /// The two voters from before a Prepare that is given up.
-    fn without_third(&self, prepare: &VoterSet) -> VoterSet;
-
-    /// Whether the node that has proposed `set` must also propose the next version.
-    fn is_half_done(&self, set: &VoterSet) -> bool;
-}
-
 impl Voters {
     /// `stored`: the version on the disk. `None`: this node does not know yet who votes.
     #[must_use]
@@ -203,10 +90,6 @@ impl Voters {
             pending_change: None,
             canceled: None,
         }
-    }
-
-    pub(crate) fn me(&self) -> NodeId {
-        self.me
     }
 
     /// Returns true if this node has proposed this [`Step::Prepare`], and so must also end it.
@@ -292,7 +175,7 @@ impl Voters {
 
     /// Notes an operator's change, which replaces an earlier one that is still pending. `text` describes it for
     /// operators.
-    pub fn request_change(&mut self, change: VoterChange, text: String, now: Instant) {
+    pub(crate) fn request_change(&mut self, change: VoterChange, text: String, now: Instant) {
         self.pending_change = Some(PendingChange { change, text, since: now, version: None, absent: None });
         (self.canceled, self.proposed.0) = (None, 0);
     }
@@ -305,16 +188,16 @@ impl Voters {
     /// Gives up an operator's change if it is not made in time, if the node to be removed has returned, or if another change
     /// has made it impossible: for example, two operators may each remove the other one's node. Returns what the
     /// operator is told.
-    pub fn give_up(
+    pub(crate) fn give_up(
         &mut self,
-        plan: &Plan,
+        roster: &Roster,
         others: &[VoterCandidate],
         lease: Duration,
         now: Instant,
     ) -> Option<&str> {
         let is_half_made = |pending: &&PendingChange| pending.version.is_some() && self.is_preparing();
         let pending = self.pending_change.as_ref().filter(|pending| !is_half_made(pending))?;
-        let is_possible = self.set().is_none_or(|set| pending.change.made_in(set, plan).is_sound());
+        let is_possible = self.set().is_none_or(|set| with_change(set, &pending.change, roster).is_sound());
         let reason = match is_possible {
             true if others.iter().any(|other| other.alive && Some(other.node) == pending.absent) => {
                 "the node has returned"
@@ -428,11 +311,11 @@ impl Voters {
     }
 
     /// The next version, for this node to propose. `None`: nothing must change, or the last version has not settled yet.
-    /// `lease`: the longest lease of all voters.
-    pub(crate) fn next_by(
+    /// `leaves`: this node leaves the cluster. `lease`: the longest lease of all voters.
+    pub(crate) fn next(
         &mut self,
-        policy: &dyn Policy,
-        plan: &Plan,
+        roster: &Roster,
+        leaves: bool,
         others: &[VoterCandidate],
         lease: Duration,
         now: Instant,
@@ -442,12 +325,11 @@ impl Voters {
         let is_proposed = self.is_proposed(version, now);
         // If a voter is lost while a Commit waits for it, the return to two voters must not wait.
         let is_waiting = is_proposed && !self.is_preparing();
-        let must_go_on = newest.proposer == self.me && policy.is_half_done(newest);
-        let is_responsible = must_go_on || self.is_responsible(plan.leaves, others);
+        let is_responsible = self.is_responsible(leaves, others);
         if is_waiting || (self.pending_change.is_none() && !is_responsible) {
             return None;
         }
-        let next = self.draft(version, policy, others, lease, now);
+        let next = self.draft(version, roster, others, lease, now);
         let next = next.filter(|next| !is_proposed || next.step != self.proposed.1)?;
         Some(self.propose(next, lease, now))
     }
@@ -495,7 +377,7 @@ impl Voters {
     fn draft(
         &mut self,
         version: u64,
-        policy: &dyn Policy,
+        roster: &Roster,
         others: &[VoterCandidate],
         lease: Duration,
         now: Instant,
@@ -523,7 +405,7 @@ impl Voters {
             if self.confirmed(prepare, prepare.stamp(), others) && !is_overdue {
                 return Some(VoterSet { step: Step::Commit, ..next });
             }
-            return must_return.then(|| VoterSet { version, ..policy.without_third(prepare) });
+            return must_return.then(|| VoterSet { version, ..without_third(prepare) });
         }
         if let Some(prepare) = prepare {
             set.removed = prepare.removed.clone();
@@ -536,12 +418,9 @@ impl Voters {
         if now < self.settles_at(lease, now) && !recovery {
             return None;
         }
-        if let Some(first) = change.as_ref().and_then(|change| policy.before(&set, change)) {
-            return Some(VoterSet { version, ..first });
-        }
         let next = match &change {
-            Some(change) => policy.requested(&set, change),
-            None => policy.automatic(&set)?,
+            Some(change) => with_change(&set, change, roster),
+            None => roster.next(&Seats::decode(&set))?.encode(&set),
         };
         let next = with_prepare(&set, next, change.as_ref());
         if next.step == Step::Prepare && !self.confirmed(&next, self.stamp, others) {
@@ -567,6 +446,20 @@ impl Voters {
         };
         set.voters.iter().filter(|node| has(**node)).count() >= set.quorum()
     }
+}
+
+/// The version with the operator's change.
+fn with_change(set: &VoterSet, change: &VoterChange, roster: &Roster) -> VoterSet {
+    roster.with_change(&Seats::decode(set), change).encode(set)
+}
+
+/// The two voters from before a Prepare that is given up.
+fn without_third(prepare: &VoterSet) -> VoterSet {
+    let mut pair = Seats::decode(prepare);
+    pair.set_voters(&prepare.confirm);
+    pair.step = Step::Plain;
+    pair.is_strict = false;
+    pair.encode(prepare)
 }
 
 /// Turns the next version into a [`Step::Prepare`] if two voters will need a majority from now on, or no longer need

@@ -84,7 +84,7 @@ impl Roster {
     }
 
     /// A deputy that is no longer needed, because its usual voter votes again.
-    pub fn relieved_deputy(&self, seats: &Seats) -> Option<Deputy> {
+    fn relieved_deputy(&self, seats: &Seats) -> Option<Deputy> {
         if seats.voters().len() <= self.target(seats) {
             return None;
         }

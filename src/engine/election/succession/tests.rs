@@ -1,6 +1,7 @@
 use super::*;
 use Presence::*;
 use haclusterd_proto::ClusterId;
+use haclusterd_proto::cluster::VoterSet;
 
 fn node(n: usize) -> NodeId {
     NodeId([u8::try_from(n).unwrap() + 1; 16])
@@ -217,7 +218,7 @@ fn group_of_three_is_never_a_pair_without_a_majority() {
     assert_eq!(text(&way(&two, &unaware)), "01", "an earlier release has made it one");
 
     for keep in [vec![node(0)], vec![node(0), node(1)]] {
-        let recovered = two.requested(&group, &VoterChange::Recover(keep));
+        let recovered = two.with_change(&Seats::decode(&group), &VoterChange::Recover(keep)).encode(&group);
         let steps = [vec![recovered.clone()], way(&two, &recovered)].concat();
         assert!(text(&steps).ends_with("01") && !text(&steps).contains('!'), "{}", text(&steps));
     }
@@ -230,7 +231,7 @@ fn group_becomes_a_pair_if_only_two_members_are_expected() {
         let mut group = expecting(3, &set(2));
         group = way(&two, &group).pop().unwrap_or(group);
 
-        let pair = two.requested(&group, &VoterChange::Expect(2));
+        let pair = two.with_change(&Seats::decode(&group), &VoterChange::Expect(2)).encode(&group);
         assert!(!group.is_guarded_pair() && pair.is_guarded_pair() && way(&two, &pair).is_empty());
     }
 }

@@ -1,11 +1,10 @@
 use super::*;
-use crate::election::succession::{Member, Presence, Roster};
+use crate::election::succession::{Member, Presence};
 use haclusterd_proto::ClusterId;
 use std::collections::BTreeSet;
 
 const LEASE: Duration = Duration::from_millis(500);
 const CLUSTER: ClusterId = ClusterId([1; 16]);
-const PLAN: Plan = Plan { voters_max: 3, leaves: false, strict: false };
 
 fn node(n: u8) -> NodeId {
     NodeId([n; 16])
@@ -20,7 +19,7 @@ fn other(n: u8, stamp: VoterSetId) -> VoterCandidate {
 }
 
 /// The node itself, the `others`, and the remaining voters, which are absent.
-fn roster(voters: &Voters, plan: &Plan, others: &[VoterCandidate]) -> Roster {
+fn roster(voters: &Voters, others: &[VoterCandidate]) -> Roster {
     let mut nodes = BTreeSet::from([voters.me]);
     nodes.extend(&voters.set().unwrap().voters);
     nodes.extend(others.iter().map(|other| other.node));
@@ -36,29 +35,20 @@ fn roster(voters: &Voters, plan: &Plan, others: &[VoterCandidate]) -> Roster {
         Member { presence, ..Member::steady(node, voters.is_witness(node)) }
     };
 
-    Roster {
-        members: nodes.into_iter().map(member).collect(),
-        voters_max: plan.voters_max,
-        is_always_strict: plan.strict,
-        ..Roster::default()
-    }
+    Roster { members: nodes.into_iter().map(member).collect(), voters_max: 3, ..Roster::default() }
 }
 
-fn proposal(voters: &mut Voters, plan: &Plan, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
-    let roster = roster(voters, plan, others);
-    voters.next_by(&roster, plan, others, LEASE, at(ms))
+fn proposal(voters: &mut Voters, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
+    voters.next(&roster(voters, others), false, others, LEASE, at(ms))
+}
+
+fn give_up(voters: &mut Voters, ms: u64) -> Option<&str> {
+    voters.give_up(&roster(voters, &[]), &[], LEASE, at(ms))
 }
 
 /// Has the node propose its next version, if there is one, which is then decided.
 fn advance(voters: &mut Voters, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
-    let set = proposal(voters, &PLAN, others, ms)?;
-    voters.adopt(set.clone(), at(ms));
-    Some(set)
-}
-
-/// Like [`advance`], while a member has release 0.1.
-fn advance_beside_0_1(voters: &mut Voters, others: &[VoterCandidate], ms: u64) -> Option<VoterSet> {
-    let set = voters.next(&PLAN, others, LEASE, at(ms))?;
+    let set = proposal(voters, others, ms)?;
     voters.adopt(set.clone(), at(ms));
     Some(set)
 }
@@ -120,14 +110,12 @@ fn prepare_ends_if_a_version_with_the_earlier_voters_replaces_it() {
 fn voter_that_left_is_replaced_or_removed() {
     let stamp = three().stamp();
     let gone = VoterCandidate { left: true, ..other(3, stamp) };
-    for advance in [advance, advance_beside_0_1] {
-        let mut voters = Voters::new(node(1), Some(three()), at(0));
-        assert_eq!(advance(&mut voters, &[other(2, stamp), gone], 0), None, "not settled yet");
-        let four = advance(&mut voters.clone(), &[other(2, stamp), gone, other(4, stamp)], 2000).unwrap();
-        assert_eq!(four.voters.len(), 4);
-        let two = advance(&mut voters, &[other(2, stamp), gone], 2000).unwrap();
-        assert_eq!(two.voters, [node(1), node(2)]);
-    }
+    let mut voters = Voters::new(node(1), Some(three()), at(0));
+    assert_eq!(advance(&mut voters, &[other(2, stamp), gone], 0), None, "not settled yet");
+    let four = advance(&mut voters.clone(), &[other(2, stamp), gone, other(4, stamp)], 2000).unwrap();
+    assert_eq!(four.voters.len(), 4);
+    let two = advance(&mut voters, &[other(2, stamp), gone], 2000).unwrap();
+    assert_eq!(two.voters, [node(1), node(2)]);
 }
 
 #[test]
@@ -148,32 +136,12 @@ fn operators_change_waits_until_the_last_version_has_settled() {
 }
 
 #[test]
-fn beside_0_1_no_voter_is_added_to_those_that_an_operator_chose() {
-    let set = VoterSet { voters: vec![node(1)], chosen: true, ..three() };
-    let stamp = set.stamp();
-    let mut voters = Voters::new(node(1), Some(set), at(0));
-    assert_eq!(advance_beside_0_1(&mut voters, &[other(2, stamp)], 0), None);
-    assert_eq!(advance_beside_0_1(&mut voters, &[other(2, stamp)], 2000), None);
-    voters.request_change(VoterChange::Automatic, String::new(), at(2000));
-    assert!(!advance_beside_0_1(&mut voters, &[other(2, stamp)], 2001).unwrap().chosen);
-}
-
-#[test]
-fn beside_0_1_removal_of_a_named_voter_names_no_other_one() {
-    let mut seats = Seats::decode(&three());
-    seats.name(node(3));
-
-    let next = VoterChange::Expel(node(3)).made_in(&seats.encode(&three()), &PLAN);
-    assert!(next.chosen && !Seats::decode(&next).is_chosen_as_a_whole());
-}
-
-#[test]
 fn change_that_cannot_begin_ends_before_its_command() {
     let mut voters = Voters::new(node(1), Some(three()), at(0));
     voters.request_change(VoterChange::Remove(node(3)), "lb3".into(), at(0));
     assert_eq!(advance(&mut voters, &[], 20_000), None, "no adverts from a majority");
-    assert_eq!(voters.give_up(&PLAN, &[], LEASE, at(24_999)), None);
-    assert!(voters.give_up(&PLAN, &[], LEASE, at(25_000)).unwrap().ends_with("too few voters have agreed"));
+    assert_eq!(give_up(&mut voters, 24_999), None);
+    assert!(give_up(&mut voters, 25_000).unwrap().ends_with("too few voters have agreed"));
 }
 
 /// Two operators each remove the other one's node at the same time.
@@ -183,18 +151,13 @@ fn last_voter_is_never_removed() {
     for change in [VoterChange::Remove(node(1)), VoterChange::Expel(node(1))] {
         let mut voters = Voters::new(node(2), Some(pair.clone()), at(0));
         voters.request_change(change, "lb1".into(), at(0));
-        assert_eq!(voters.give_up(&PLAN, &[], LEASE, at(1)), None);
+        assert_eq!(give_up(&mut voters, 1), None);
         let first = VoterSet { version: 5, voters: vec![node(1)], proposer: node(1), ..three() };
         let stamp = first.stamp();
         voters.adopt(first, at(1));
         assert_eq!(advance(&mut voters, &[other(1, stamp)], 2), None);
         assert_eq!(advance(&mut voters, &[other(1, stamp)], 9000), None);
-        assert!(
-            voters
-                .give_up(&PLAN, &[], LEASE, at(9000))
-                .unwrap()
-                .ends_with("another change of the voters came first")
-        );
+        assert!(give_up(&mut voters, 9000).unwrap().ends_with("another change of the voters came first"));
     }
 }
 
@@ -231,25 +194,9 @@ fn two_voters_need_each_other_until_a_removed_one_is_replaced() {
 }
 
 #[test]
-fn beside_0_1_removed_voter_is_replaced_first() {
-    let mut voters = Voters::new(node(1), Some(three()), at(0));
-    let others = |stamp| [other(2, stamp), other(4, stamp)];
-    advance_beside_0_1(&mut voters, &others(three().stamp()), 0);
-    voters.request_change(VoterChange::Expel(node(3)), "lb3 is removed".into(), at(0));
-    let four = advance_beside_0_1(&mut voters, &others(three().stamp()), 1000).unwrap();
-    assert_eq!(
-        (four.voters.len(), voters.mode(), voters.pending_change().is_some()),
-        (4, Mode::Quorum, true)
-    );
-    assert_eq!(advance_beside_0_1(&mut voters, &others(four.stamp()), 1500), None);
-    let next = advance_beside_0_1(&mut voters, &others(four.stamp()), 2500).unwrap();
-    assert_eq!((&next.voters[..], &next.removed[..]), (&[node(1), node(2), node(4)][..], &[node(3)][..]));
-    assert_eq!((voters.mode(), voters.pending_change()), (Mode::Quorum, None));
-}
-
-#[test]
 fn removed_nodes_stay_removed_after_240_more_removals() {
-    let expel = |set: VoterSet, n| VoterChange::Expel(node(n)).made_in(&set, &PLAN);
+    let roster = roster(&Voters::new(node(1), Some(three()), at(0)), &[]);
+    let expel = |set: VoterSet, n| with_change(&set, &VoterChange::Expel(node(n)), &roster);
     let set = (10..=250).fold(three(), expel);
     assert!(set.is_sound() && set.removed.len() == 241 && set.removed[0] == node(10));
 }
@@ -267,15 +214,16 @@ fn two_voters_prepare_before_they_need_a_majority() {
     let pair = VoterSet { voters: vec![node(1), node(2)], ..three() };
     let stamp = pair.stamp();
     let mut voters = Voters::new(node(1), Some(pair), at(0));
-    let plan = Plan { strict: true, ..PLAN };
-    proposal(&mut voters, &plan, &[other(2, stamp)], 0);
-    let mut beside_0_1 = voters.clone();
-    let prepare = proposal(&mut voters, &plan, &[other(2, stamp)], 2000).unwrap();
+    let propose = |voters: &mut Voters, others: &[VoterCandidate], ms| {
+        let roster = Roster { is_always_strict: true, ..roster(voters, others) };
+        voters.next(&roster, false, others, LEASE, at(ms))
+    };
+    propose(&mut voters, &[other(2, stamp)], 0);
+    let prepare = propose(&mut voters, &[other(2, stamp)], 2000).unwrap();
     assert_eq!((prepare.step, prepare.strict), (Step::Prepare, true));
-    assert_eq!(beside_0_1.next(&plan, &[other(2, stamp)], LEASE, at(2000)).as_ref(), Some(&prepare));
     voters.adopt(prepare.clone(), at(2001));
     assert_eq!(voters.mode(), Mode::TwoNode);
-    let commit = proposal(&mut voters, &plan, &[other(2, prepare.stamp())], 2002).unwrap();
+    let commit = propose(&mut voters, &[other(2, prepare.stamp())], 2002).unwrap();
     voters.adopt(commit, at(2003));
     assert_eq!(voters.mode(), Mode::Quorum);
 }
@@ -296,7 +244,7 @@ fn node_that_restarts_during_a_prepare_returns_to_two_voters() {
 
     let confirms = [other(2, prepare.stamp())];
     let mut voters = Voters::new(node(1), Some(prepare.clone()), at(0));
-    let steps = [1, 19_000, 20_000].map(|ms| proposal(&mut voters, &PLAN, &confirms, ms).unwrap().step);
+    let steps = [1, 19_000, 20_000].map(|ms| proposal(&mut voters, &confirms, ms).unwrap().step);
     assert_eq!(steps, [Step::Commit, Step::Commit, Step::Plain], "also if Commit is never decided");
 
     let new_witness = VoterSet { witnesses: vec![node(3)], ..prepare.clone() };
@@ -331,7 +279,7 @@ fn change_is_proposed_again_if_another_one_came_first() {
     let mut voters = Voters::new(node(1), Some(three()), at(0));
     voters.request_change(VoterChange::Add { node: node(4), witness: false }, String::new(), at(0));
     advance(&mut voters, &others(stamp), 0);
-    assert!(proposal(&mut voters, &PLAN, &others(stamp), 2000).is_some());
+    assert!(proposal(&mut voters, &others(stamp), 2000).is_some());
     let first = VoterSet {
         version: 5,
         voters: vec![node(1), node(2), node(3), node(5)],
