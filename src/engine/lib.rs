@@ -210,7 +210,7 @@ impl Engine {
         // If a graceful restart is not possible, `apply_input` handles `Restart` like `Shutdown`.
         if matches!(input, Input::Restart) && self.can_restart_gracefully(now) {
             self.exit_for_restart(now);
-            return self.take_actions();
+            return self.outbox.take();
         }
         self.vips.mark(self.outbox.slices.next(matches!(input, Input::Deadline), now));
         self.apply_input(input, now);
@@ -250,19 +250,7 @@ impl Engine {
             self.save_state();
             self.stored_moves.update(&self.vips, &mut self.outbox, now);
         }
-        self.take_actions()
-    }
-
-    fn take_actions(&mut self) -> Vec<Action> {
-        let mut actions = self.outbox.take();
-        if !self.node.config.marks_repetitions {
-            for action in &mut actions {
-                if let Action::AnnounceAgain(vip) = *action {
-                    *action = Action::Announce(vip);
-                }
-            }
-        }
-        actions
+        self.outbox.take()
     }
 
     /// The present owner of the VIP, as far as this node knows.

@@ -65,7 +65,6 @@ impl Node {
         let timers = Timers { advert: SECOND / 20, lease: SECOND / 2 };
         let config = Config {
             routers: vec![router(V4, priorities[0], "10.0.0.100"), router(V6, priorities[1], "fd00::100")],
-            marks_repetitions: true,
             ..Config::new(cluster, record, timers)
         };
         let voters = VoterSet::first(cluster, ME);

@@ -267,7 +267,6 @@ fn engine(
         spread: false,
         // No walk is long enough for the real time, and the proof holds for any.
         veto_after: Duration::ZERO,
-        marks_repetitions: true,
         has_second_address: false,
         gateway: false,
         standby: false,

@@ -594,7 +594,6 @@ impl World {
             vips: vips.collect(),
             routers: if host.is_witness { Vec::new() } else { routers.collect() },
             checks: vec![check],
-            marks_repetitions: true,
             has_second_address: false,
             ..Config::new(CLUSTER, record, host.timers)
         };

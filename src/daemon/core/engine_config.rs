@@ -66,7 +66,6 @@ pub(in crate::daemon) fn engine_config(
         forget_after: config.cluster.forget_after,
         spread: config.cluster.spread,
         veto_after: engine::Config::VETO_AFTER,
-        marks_repetitions: true,
         has_second_address: config.node.second_listen.is_some(),
         gateway: config.cluster.gateway.is_some(),
         standby: false,

@@ -178,9 +178,6 @@ pub struct Config {
     /// For how long a member must have run before a majority depends on it (F3).
     #[serde(default)]
     pub veto_after: Duration,
-    /// Repeated announcements are [`Action::AnnounceAgain`] instead of [`Action::Announce`].
-    #[serde(default = "marked_in_journals")]
-    pub marks_repetitions: bool,
     /// The adverts also take a second network.
     #[serde(default)]
     pub has_second_address: bool,
@@ -203,11 +200,6 @@ pub struct Config {
     pub routers: Vec<RouterConfig>,
     /// The checks of this node. Without checks, it always counts as healthy.
     pub checks: Vec<CheckConfig>,
-}
-
-/// The journals of 0.3.0 lack [`Config::marks_repetitions`], but have such actions.
-fn marked_in_journals() -> bool {
-    true
 }
 
 /// What has happened, for [`crate::Engine::handle`].
@@ -513,7 +505,7 @@ pub enum Action {
     },
     /// Send gratuitous ARP or unsolicited neighbor advertisements for the VIP.
     Announce(VipId),
-    /// Like [`Action::Announce`], but it can wait until the network has room for it. Needs [`Config::marks_repetitions`].
+    /// Like [`Action::Announce`], but it can wait until the network has room for it.
     AnnounceAgain(VipId),
     /// Ask individual neighbors whether they know where the VIP is.
     Verify {
@@ -636,7 +628,6 @@ impl Config {
             forget_after: None,
             spread: false,
             veto_after: Config::VETO_AFTER,
-            marks_repetitions: false,
             has_second_address: false,
             gateway: false,
             standby: false,
