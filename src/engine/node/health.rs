@@ -140,17 +140,7 @@ impl CheckSet {
 
     /// The effective priority. `None`: the node is ineligible, because a check with weight 0 has failed or has no
     /// result yet.
-    #[must_use]
-    pub fn effective(&self, base: Priority) -> Option<Priority> {
-        self.priority(base, None, Trust::Nothing)
-    }
-
-    /// Like [`CheckSet::effective`], but only with the checks in `tracks`.
-    #[must_use]
-    pub fn effective_by(&self, tracks: &[Track], base: Priority) -> Option<Priority> {
-        self.priority(base, Some(tracks), Trust::Nothing)
-    }
-
+    /// `tracks`: only these checks count.
     pub(crate) fn priority(
         &self,
         base: Priority,

@@ -23,7 +23,7 @@ fn after(config: CheckConfig, results: &str) -> CheckSet {
 }
 
 fn priority(health: &CheckSet) -> Option<u8> {
-    health.effective(Priority(100)).map(|p| p.0)
+    health.priority(Priority(100), None, Trust::Nothing).map(|p| p.0)
 }
 
 /// The effective priority after each result, with a base of 100. The letters are those of [`outcome`].
@@ -219,12 +219,12 @@ fn virtual_router_counts_only_tracked_checks_with_its_own_weights() {
     health.report("b", "", &outcome('f'));
     let by = |check: &str, weight, reverse| {
         let track = Track { check: check.into(), weight, reverse };
-        health.effective_by(&[track], Priority(100)).map(|priority| priority.0)
+        health.priority(Priority(100), Some(&[track]), Trust::Nothing).map(|priority| priority.0)
     };
     assert_eq!(by("a", None, None), Some(70), "the other one does not count");
     assert_eq!((by("a", Some(-50), None), by("a", Some(-50), Some(true))), (Some(50), Some(100)));
     assert_eq!((by("b", None, None), by("b", Some(-20), None)), (None, Some(80)));
-    assert_eq!(health.effective_by(&[], Priority(100)), Some(Priority(100)));
+    assert_eq!(health.priority(Priority(100), Some(&[]), Trust::Nothing), Some(Priority(100)));
 }
 
 #[test]
