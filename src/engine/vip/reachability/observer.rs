@@ -6,7 +6,6 @@
 use super::ports::VipPorts;
 use super::proxy_port::ProxyPort;
 use super::reports::Reports;
-use super::verdict::Judge;
 use crate::election::peers::Peer;
 use crate::interface::reach::Attempt;
 use crate::interface::{Action, VipConfig};
@@ -182,18 +181,10 @@ fn can_observe(owner: NodeId, facts: &Facts, view: &View) -> bool {
     if facts.has_unmanaged || (has_copy && real_server_addresses(owner, facts.config.id, view).is_empty()) {
         return false;
     }
-    if facts.is_routed && (!facts.is_routed_to_owner || would_misjudge_route(view)) {
+    if facts.is_routed && !facts.is_routed_to_owner {
         return false;
     }
     (view.is_witness() || facts.has_interface) && is_on_network(view.me(), &facts.config, view)
-}
-
-/// Whether any member would draw wrong conclusions from reports about a routed VIP.
-fn would_misjudge_route(view: &View) -> bool {
-    let mut peers = view.election.active_peers(view.now);
-    peers.any(|(node, _)| {
-        !view.election.is_witness(node) && matches!(Judge::of(node, true, view), Judge::Nobody)
-    })
 }
 
 /// Whether the node is on the VIP's network. A witness has no interface for the VIP, but may be in its subnet.

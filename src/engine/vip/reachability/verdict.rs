@@ -79,13 +79,13 @@ pub(super) enum Judge<'a> {
     Owner(&'a Reach),
     /// The observers' reports alone decide.
     Observers,
-    /// There is no verdict, and observers must send no reports.
+    /// There is no verdict.
     Nobody,
 }
 
 impl<'a> Judge<'a> {
-    /// Applies the rules for nodes of release 0.1.1. They send no verdicts, and hand over each VIP that observers miss.
-    /// That is wrong for a routed VIP, because the observers may only lack a route.
+    /// The owner's verdicts can be missing, for example across a broken path. The observers do not decide for a routed VIP, because they
+    /// may only lack a route.
     pub fn of(node: NodeId, is_routed: bool, view: &'a View) -> Judge<'a> {
         match view.of(node).reach() {
             Some(reach) => Judge::Owner(reach),
