@@ -153,7 +153,7 @@ impl View<'_> {
                     let finding = findings.of_check(name)?;
                     degrees.push(reported_failure(finding, self.now.since(at), memory)?);
                 }
-                // An earlier release reports no degree.
+                // Findings can be lost, and voters relay none.
                 None if state.health == Health::Failed => unknown += 1,
                 None => return None,
             }

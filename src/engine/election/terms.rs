@@ -12,7 +12,7 @@ const MAX_STEP: u64 = 1000;
 const LAST_TERM: Term = Term(1 << 46);
 /// A ceiling is this far ahead, in seconds. With less than 250, the metric for BGP might not fall after a restart ([`Term::metric`]).
 const CEILING_LEAD_S: u64 = 300;
-/// A clock that is further ahead of the ceiling is not used. Nodes of level 1 ignore terms that are two months ahead of their clocks.
+/// A clock that is further ahead of the ceiling is not used. It is probably wrong, and terms never fall again.
 const MAX_CLOCK_LEAD_S: u64 = 30 * 24 * 3600;
 
 /// What a node stores about its terms.

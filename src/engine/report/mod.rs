@@ -196,7 +196,7 @@ impl Engine {
             // The daemon fills these in.
             managed_from: Vec::new(),
             fence: false,
-            level: Level::FIRST,
+            level: Level::OLDEST,
         }
     }
 

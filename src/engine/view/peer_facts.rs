@@ -329,7 +329,7 @@ impl<'a> PeerFacts<'a> {
         }
     }
 
-    /// All that is known without findings. Earlier releases send none, and voters relay none.
+    /// All that is known without findings. They can be lost, and voters relay none.
     fn advertised_standing(self) -> Standing {
         Standing {
             failure: self.peer.is_some_and(Peer::is_unhealthy).then_some(Degree::Down),

@@ -129,8 +129,7 @@ impl Vip {
             return None;
         }
         let priority = self.tenure.advertised(self.checks(view).candidate_priority()?, self.config.preempt);
-        // Nodes of earlier releases know no blockages. Without the lowest priority, they would hand the VIP over to a
-        // blocked node again and again.
+        // Port tests can be missing on other nodes. The lowest priority keeps those from handing the VIP over to a blocked node.
         Some(if self.link_down().is_some() || self.fitness(view).blockage(view.me()).is_some() {
             Priority(1)
         } else {

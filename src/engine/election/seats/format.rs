@@ -1,6 +1,6 @@
 //! How [`Seats`] are stored in a voter set.
 //!
-//! Its format has no field for most of them, and earlier releases must still read it. So each such fact is a *mark*: an entry in
+//! Its format has no field for most of them, and cannot change, because it is signed and stored. So each such fact is a *mark*: an entry in
 //! the list of removed nodes, with an ID that no node has. That ID is a prefix, the kind of the mark, and the beginning of the
 //! member's ID. A release that does not know a mark keeps it without effect. Seniority is the order of the voters.
 
