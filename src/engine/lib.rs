@@ -64,11 +64,11 @@ mod yielding;
 
 pub use command::{restart, voter_requests};
 pub use document::{consensus, founding, membership};
-pub use election::{lease, owner, peers, terms, voter, voters};
+pub use election::{candidacy, lease, owner, peers, terms, voter, voters};
 pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
 pub use node::{health, hold_down};
 pub use time::SELF_LEASE;
-pub use vip::{address_probe, candidacy, cloud_calls, reachability as observers};
+pub use vip::{address_probe, cloud_calls, reachability as observers};
 pub use vrrp::{receive as vrrp_receive, routers};
 
 use election::Election;

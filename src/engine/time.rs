@@ -59,6 +59,8 @@ const FAILED_AFTER_ADVERTS: u32 = 6;
 pub const SELF_LEASE: Duration = Duration::from_millis(2500);
 /// Interval between two ARP probes before a takeover, of a VIP or of the gateway.
 pub const FAST_PROBE: Duration = Duration::from_millis(20);
+/// Minimum interval between two tests of any VIPs by observers, or by probes during a conflict.
+pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// Time for which an answer to an ARP probe counts.
 pub(crate) const ANSWER_TTL: Duration = Duration::from_secs(10);
 

@@ -7,6 +7,7 @@
 //! docs/development/protocol.md has the proof.
 
 mod attendance;
+pub mod candidacy;
 pub(crate) mod jitter;
 pub mod lease;
 mod names;

@@ -1,7 +1,6 @@
 //! Hosts that answer for the VIP although they do not own it, including this one if somebody has added the address.
 
 use super::address_probe::{self, AddressProber, Need};
-use super::facts::Facts;
 use super::overruled::Overruled;
 use super::ownership::Ownership;
 use super::suspects::Suspects;
@@ -10,17 +9,15 @@ use crate::interface::Action;
 use crate::outbox::{Outbox, WARNING_INTERVAL};
 use crate::reason::Ineligible;
 use crate::schedule::{Next, spread};
-use crate::time::Instant;
-use crate::view::View;
+use crate::time::{Instant, PROBE_INTERVAL};
+use crate::view::{Facts, View};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::{MacAddr, VipId};
 use serde::Serialize;
 use std::time::Duration;
 
-/// Minimum interval between two tests of any VIPs by observers, or by probes during a conflict.
-pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(40);
-/// The same for probes while no other host answers. Each one is a broadcast.
+/// Like [`PROBE_INTERVAL`], for probes while no other host answers. Each one is a broadcast.
 pub(crate) const QUIET_PROBE_INTERVAL: Duration = Duration::from_millis(800);
 /// Interval at which all nodes together probe a VIP that has one owner.
 pub(crate) const CALM_INTERVAL: Duration = Duration::from_secs(9);

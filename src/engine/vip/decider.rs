@@ -1,7 +1,7 @@
 //! What decides which node may own a VIP: the grants of a majority, or the rules for two voters.
 
 use super::Vip;
-use super::candidacy::Phase;
+use crate::election::candidacy::Phase;
 use crate::pair;
 use crate::time::{Instant, SELF_LEASE};
 use crate::view::View;

@@ -3,10 +3,10 @@
 //! This file only reads. What follows from the conditions is decided in `candidacy` and `step`.
 
 use super::address_probe::Need;
-use super::candidacy::Conditions;
 use super::decider::{Decider, RANK_DELAY};
 use super::ranking::{Kept, Offer, Ranking, Switchover};
 use super::{Vip, removal};
+use crate::election::candidacy::Conditions;
 use crate::election::jitter::jitter_ms;
 use crate::reason::{Handover, Ineligible};
 use crate::time::Instant;

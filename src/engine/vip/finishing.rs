@@ -21,10 +21,9 @@
 
 mod predecessors;
 
-use super::candidacy::Phase;
-use super::facts::Facts;
 use super::ownership::Ownership;
 use super::ranking::Ranking;
+use crate::election::candidacy::Phase;
 use crate::election::peers::Peer;
 use crate::event::VipNotice;
 use crate::interface::{Action, Stale, VipConfig};
@@ -32,7 +31,7 @@ use crate::node::ShutdownPhase;
 use crate::outbox::Outbox;
 use crate::schedule::Next;
 use crate::time::Instant;
-use crate::view::View;
+use crate::view::{Facts, View};
 use haclusterd_proto::cluster::{Connections, Message};
 use haclusterd_proto::control;
 use haclusterd_proto::{Incarnation, NodeId, Term, VipId};

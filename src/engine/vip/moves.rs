@@ -1,12 +1,11 @@
 //! Why the VIP has changed its owner, and how long it had none. Only operators need this.
 
-use super::facts::Facts;
 use crate::election::peers::Peer;
 use crate::interface::Action;
 use crate::outbox::Outbox;
 use crate::reason::{Cause, Handover, Ineligible, OwnerReason};
 use crate::time::{Instant, ms};
-use crate::view::View;
+use crate::view::{Facts, View};
 use haclusterd_proto::control::Health;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::line;

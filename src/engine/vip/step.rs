@@ -2,10 +2,10 @@
 //! follow.
 
 use super::bids::Bids;
-use super::candidacy::{Conditions, Phase, Transition};
 use super::decider::Decider;
 use super::{Vip, finishing, reachability};
 use crate::addresses::{AddressAction, Target};
+use crate::election::candidacy::{Conditions, Phase, Transition};
 use crate::event::{Notice, VipNotice};
 use crate::interface::Action;
 use crate::outbox::{Effect, Outbox};

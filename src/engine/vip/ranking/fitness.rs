@@ -3,10 +3,9 @@
 use super::Health;
 use crate::interface::VipConfig;
 use crate::reason::{Blockage, Ineligible, number};
-use crate::view::View;
+use crate::view::{Facts, View};
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
-use crate::vip::facts::Facts;
 use crate::vip::own_checks::OwnChecks;
 use crate::vip::pin::Pin;
 use crate::vip::reachability::{Reachability, VipPorts};

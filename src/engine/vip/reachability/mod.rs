@@ -18,14 +18,13 @@ mod verdict;
 pub use crate::interface::reach::{Attempt, PortTarget, Traffic, ports_at};
 pub(super) use ports::VipPorts;
 
-use super::facts::Facts;
 use crate::election::peers;
 use crate::event::VipNotice;
 use crate::outbox::Outbox;
 use crate::reason::{Blockage, Ineligible};
 use crate::schedule::Next;
 use crate::time::Instant;
-use crate::view::View;
+use crate::view::{Facts, View};
 use clients::Clients;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{Message, Observation};

@@ -209,7 +209,7 @@ impl Candidacy {
     }
 
     /// P8: gives the owner another term.
-    pub(super) fn continue_in(&mut self, next: Term) {
+    pub(crate) fn continue_in(&mut self, next: Term) {
         if let Phase::Owner { term, .. } = &mut self.phase {
             *term = next;
         }

@@ -1,6 +1,6 @@
 //! What the parts of a VIP may read about the rest of it.
 
-use super::candidacy::Phase;
+use crate::election::candidacy::Phase;
 use crate::interface::VipConfig;
 use crate::reason::Ineligible;
 use crate::view::View;

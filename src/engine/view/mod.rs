@@ -5,8 +5,10 @@
 //! rule is written once for all nodes, and need not know which message has brought a fact, or when that fact expires.
 
 mod peer_facts;
+mod vip_facts;
 
 pub(crate) use peer_facts::{Fingerprint, PeerFacts};
+pub(crate) use vip_facts::Facts;
 
 use crate::election::Election;
 use crate::node::Node;
