@@ -43,8 +43,8 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 ];
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
-/// `Engine`, and may import all.
-const ENGINE_MODULES: [&str; 24] = [
+/// `Engine`, and may import all. `ports` is `reach/ports`, which is a part of the node's state.
+const ENGINE_MODULES: [&str; 26] = [
     "time",
     "reason",
     "event",
@@ -58,9 +58,11 @@ const ENGINE_MODULES: [&str; 24] = [
     "interface",
     "outbox",
     "election",
+    "ports",
     "node",
     "view",
     "pair",
+    "reach",
     "vip",
     "vrrp",
     "majority",
@@ -70,6 +72,9 @@ const ENGINE_MODULES: [&str; 24] = [
     "acks",
     "alerts",
 ];
+
+/// The files in these modules that only have methods of `Engine`.
+const ENGINE_METHODS: [&str; 1] = ["src/engine/reach/port_tests.rs"];
 
 fn layer_of(path: &str) -> u8 {
     LAYERS
@@ -118,7 +123,13 @@ fn files_import_only_from_lower_layers() {
 fn engine_modules_do_not_import_each_other_in_circles() {
     let rank = |module: &str| ENGINE_MODULES.iter().position(|other| *other == module);
     for (name, text) in read_sources("src/engine") {
-        let module = name["src/engine/".len()..].split(['/', '.']).next().unwrap();
+        if ENGINE_METHODS.contains(&name.as_str()) {
+            continue;
+        }
+
+        let path = name["src/engine/".len()..].replace("reach/ports/", "ports/");
+        let text = text.replace("crate::reach::ports", "crate::ports");
+        let module = path.split(['/', '.']).next().unwrap();
         let Some(own) = rank(module) else { continue };
         // Comments may link to anything.
         let lines: Vec<&str> =

@@ -3,7 +3,7 @@
 use super::move_judge::MoveJudge;
 use super::standby::StandbyJudge;
 use crate::Engine;
-use crate::node::ports::{RETRY_INTERVAL, TRY_INTERVAL};
+use crate::reach::ports::{RETRY_INTERVAL, TRY_INTERVAL};
 use crate::time::{Instant, SPARE_SESSION};
 use crate::vip::Vip;
 use haclusterd_proto::cluster::{Message, Move};

@@ -11,18 +11,17 @@ pub(crate) mod history;
 pub mod hold_down;
 mod host;
 mod local_health;
-pub(crate) mod ports;
 mod stalls;
 
 use crate::election::Election;
 use crate::interface::Config;
+use crate::reach::ports::Ports;
 use crate::reason::OwnerReason;
 use crate::time::Instant;
 use haclusterd_proto::readiness::Readiness;
 use health::Trust;
 use host::Host;
 use local_health::LocalHealth;
-use ports::Ports;
 use serde::Serialize;
 use std::time::Duration;
 

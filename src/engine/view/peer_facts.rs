@@ -17,7 +17,7 @@ use crate::interface::checks::Track;
 use crate::node::STARTUP_TIMEOUT;
 use crate::node::health::Trust;
 use crate::node::history;
-use crate::node::ports::{self, TRY_INTERVAL};
+use crate::reach::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::{Degree, Health, MemberState};

@@ -28,7 +28,6 @@ mod ownership;
 mod pairing;
 pub(crate) mod pin;
 pub(crate) mod ranking;
-pub mod reachability;
 mod removal;
 mod router;
 mod shared;
@@ -46,6 +45,7 @@ use crate::election::candidacy::{Candidacy, Phase};
 use crate::interface::VipConfig;
 use crate::outbox::Outbox;
 use crate::pair::{Lookout, Tenure};
+use crate::reach::Reachability;
 use crate::reason::Ineligible;
 use crate::time::Instant;
 use crate::view::{Facts, View};
@@ -92,7 +92,7 @@ pub(crate) struct Vip {
     /// `None`: the VIP has no virtual router.
     router: Option<RouterLink>,
     #[serde(skip)] // no host of the model connects to the VIP
-    pub reachability: reachability::Reachability,
+    pub reachability: Reachability,
     #[serde(skip)] // no decision depends on it
     pub last_loss: moves::LastLoss,
     pub leftovers: finishing::Leftovers,

@@ -2,7 +2,7 @@
 
 use super::Vip;
 use super::ranking::Ranking;
-use super::reachability::VipPorts;
+use crate::reach::VipPorts;
 use crate::reason::{Ineligible, OwnerReason};
 use crate::time::ms;
 use crate::view::View;

@@ -3,12 +3,13 @@
 
 use super::bids::Bids;
 use super::decider::Decider;
-use super::{Vip, finishing, reachability};
+use super::{Vip, finishing};
 use crate::addresses::{AddressAction, Target};
 use crate::election::candidacy::{Conditions, Phase, Transition};
 use crate::event::{Notice, VipNotice};
 use crate::interface::Action;
 use crate::outbox::{Effect, Outbox};
+use crate::reach;
 use crate::reason::Ineligible;
 use crate::schedule::{Next, spread};
 use crate::time::Instant;
@@ -256,7 +257,7 @@ impl Vip {
                 if let Some(reason) = self.dead_port(view) {
                     self.reachability.leave_dead_port(reason, now);
                 } else if let Some(reason) = self.unreachable_handover_reason(view) {
-                    self.local.note_failure(reason, reachability::HANDOVER_INTERVAL, now);
+                    self.local.note_failure(reason, reach::HANDOVER_INTERVAL, now);
                 } else if self.must_give_back(view) {
                     let time_left = self.reachability.stand_in().ends_at().since(now);
                     self.local.note_failure(Ineligible::StoodIn, time_left, now);

@@ -4,10 +4,10 @@
 use crate::election::peers::Peer;
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
+use crate::reach::VipPorts;
 use crate::time::Instant;
 use crate::view::View;
 use crate::vip::ownership::Ownership;
-use crate::vip::reachability::VipPorts;
 use haclusterd_proto::cluster::Connections;
 use haclusterd_proto::{Incarnation, NodeId, VipId};
 use serde::Serialize;

@@ -2,13 +2,13 @@
 
 use super::Health;
 use crate::interface::VipConfig;
+use crate::reach::{Reachability, VipPorts};
 use crate::reason::{Blockage, Ineligible, number};
 use crate::view::{Facts, View};
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
 use crate::vip::own_checks::OwnChecks;
 use crate::vip::pin::Pin;
-use crate::vip::reachability::{Reachability, VipPorts};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::Standing;

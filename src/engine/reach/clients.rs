@@ -3,10 +3,10 @@
 //! Observers are not clients: a firewall may admit only a CDN. So while they do not reach the owner, it watches the new
 //! connections to the VIP.
 
-use super::ports::VipPorts;
 use super::proxy_port::add_port;
 use super::reports::Reports;
 use super::verdict::{Evidence, Signs};
+use super::vip_ports::VipPorts;
 use crate::interface::reach::{Traffic, ports_at};
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;

@@ -9,7 +9,7 @@ use crate::view::{PeerFacts, View};
 use haclusterd_proto::NodeId;
 
 #[derive(Clone, Default)]
-pub(in crate::vip) struct StandIn {
+pub(crate) struct StandIn {
     /// When this node last offered to take the VIP back.
     offered_at: Option<Instant>,
     /// The owner that it would replace, or has replaced.

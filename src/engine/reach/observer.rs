@@ -3,14 +3,14 @@
 //! An observer *misses* the VIP when three attempts in a row have failed while it still reached another host on the same
 //! network.
 
-use super::ports::VipPorts;
 use super::proxy_port::ProxyPort;
 use super::reports::Reports;
+use super::vip_ports::VipPorts;
 use crate::election::peers::Peer;
 use crate::interface::reach::Attempt;
 use crate::interface::{Action, VipConfig};
-use crate::node::ports::{FAILURES_UNTIL_MISSED, RETRY_INTERVAL, TRY_INTERVAL};
 use crate::outbox::Outbox;
+use crate::reach::ports::{FAILURES_UNTIL_MISSED, RETRY_INTERVAL, TRY_INTERVAL};
 use crate::schedule::Next;
 use crate::time::{Instant, PROBE_INTERVAL};
 use crate::view::{Facts, View};

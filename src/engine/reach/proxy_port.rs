@@ -5,7 +5,7 @@
 //! Each observer that connects to port 80 reports that once, by naming the owner among the members that it reaches.
 //! The owner repeats that for each daemon that starts.
 
-use super::ports::VipPorts;
+use super::vip_ports::VipPorts;
 use crate::interface::reach::Attempt;
 use crate::time::Instant;
 use crate::view::View;

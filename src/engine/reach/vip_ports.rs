@@ -4,7 +4,7 @@
 //! than an owner that serves clients. Without such an owner, it must be as good as the best node.
 
 use crate::interface::VipConfig;
-use crate::node::ports::{Port, PortTable};
+use crate::reach::ports::{Port, PortTable};
 use crate::reason::Blockage;
 use crate::time::Instant;
 use crate::view::View;

@@ -1,22 +1,25 @@
 //! Whether clients reach a VIP on its owner, and would reach it on other nodes.
 //!
 //! A lease only shows that the owner reaches the voters, perhaps over another network. So up to three other nodes connect to the
-//! VIP (`observer`, `reports`), and all nodes test the ports of each other's own addresses (`ports`). Neither proves much, because
+//! VIP (`observer`, `reports`), and all nodes test the ports of each other's own addresses (`port_tests`, `ports/`, `vip_ports`).
+//! Neither proves much, because
 //! a firewall may admit clients but not nodes. So while either shows a problem, the owner watches its new connections (`clients`).
 //! It alone weighs this evidence (`verdict`), and all nodes show its verdict. If it does not serve clients, it announces the VIP
 //! again, and then hands it over to a node that may do better. The evidence can be wrong, so it does that rarely. Only a
-//! dead port (`node/ports/dead_ports.rs`) is certain enough for a handover at once, and as often as it happens.
+//! dead port (`ports/dead_ports.rs`) is certain enough for a handover at once, and as often as it happens.
 
 mod clients;
 mod observer;
-mod ports;
+mod port_tests;
+pub(crate) mod ports;
 mod proxy_port;
 mod reports;
 mod stand_in;
 mod verdict;
+mod vip_ports;
 
 pub use crate::interface::reach::{Attempt, PortTarget, Traffic, ports_at};
-pub(super) use ports::VipPorts;
+pub(crate) use vip_ports::VipPorts;
 
 use crate::election::peers;
 use crate::event::VipNotice;
@@ -45,7 +48,7 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The observers then stop reporting them, so this time must allow for lost and late messages.
 const INTENDED_AFTER: Duration = Duration::from_secs(10);
 /// A VIP changes its owner at most once in this time because it is unreachable.
-pub(super) const HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
+pub(crate) const HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
 /// After a handover because of a dead port, this node is no candidate for so long. The others may still rank it first.
 const DEAD_PORT_PAUSE: Duration = Duration::from_secs(5);
 
@@ -146,7 +149,7 @@ impl Reachability {
     }
 
     /// Drops the reports about the previous owner. `position`: that of the VIP among all VIPs.
-    pub(super) fn note_new_owner(&mut self, position: usize, now: Instant) {
+    pub(crate) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
         self.reports = Reports::default();
         self.proxy_port.note_new_owner();
@@ -159,13 +162,13 @@ impl Reachability {
     }
 
     /// Allows the owner to hand an unreachable VIP over again, even if [`HANDOVER_INTERVAL`] has not passed.
-    pub(super) fn forgive(&mut self) {
+    pub(crate) fn forgive(&mut self) {
         (self.recovered_at, self.handed_over_at) = (None, None);
         self.stand_in = StandIn::default();
     }
 
     /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
-    pub(super) fn note_takeover(&mut self, position: usize, now: Instant) {
+    pub(crate) fn note_takeover(&mut self, position: usize, now: Instant) {
         self.note_new_owner(position, now);
         if self.stand_in.note_takeover(now) {
             self.handed_over_at = None;
@@ -176,7 +179,7 @@ impl Reachability {
 
     /// Updates this node's verdict, and connects to the VIP if that is due. Returns true if the VIP has just become
     /// unreachable, and must be announced again.
-    pub(super) fn step(
+    pub(crate) fn step(
         &mut self,
         has_new_owner: bool,
         facts: &Facts,
@@ -260,7 +263,7 @@ impl Reachability {
     }
 
     /// When [`Reachability::step`] must be called again, or a handover becomes due.
-    pub(super) fn next(&self, now: Instant) -> Next {
+    pub(crate) fn next(&self, now: Instant) -> Next {
         let pause_end = self.dead_port.as_ref().map(|(_, until)| *until);
         let changes = [self.handover_at(), self.all_clear_at, pause_end, Some(self.stand_in.ends_at())];
         self.observer.next(now).min(self.clients.next(now)).min(Next::changes(&changes, now))
@@ -274,7 +277,7 @@ impl Reachability {
     }
 
     /// Whether the owner serves clients. `None`: there is no owner, or no sign of a problem.
-    pub(super) fn serving(&self, facts: &Facts, view: &View) -> Option<Serving> {
+    pub(crate) fn serving(&self, facts: &Facts, view: &View) -> Option<Serving> {
         let owner = facts.owner_node()?;
         if owner == view.me() {
             return self.verdict;
@@ -291,7 +294,7 @@ impl Reachability {
     }
 
     /// From which nodes the VIP is unreachable, and for how long. `None`: it is reachable.
-    pub(super) fn unreachable(&self, view: &View) -> Option<Ineligible> {
+    pub(crate) fn unreachable(&self, view: &View) -> Option<Ineligible> {
         self.unreachable_since?;
         Some(self.reports.summary(view))
     }
@@ -302,17 +305,17 @@ impl Reachability {
     }
 
     /// Whether the owner must hand the VIP over now, if another node [may help](Reachability::may_help).
-    pub(super) fn is_handover_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_handover_due(&self, now: Instant) -> bool {
         self.handover_at().is_some_and(|at| at <= now)
             && self.handed_over_at.is_none_or(|at| now.since(at) >= HANDOVER_INTERVAL)
     }
 
-    pub(super) fn stand_in(&self) -> &StandIn {
+    pub(crate) fn stand_in(&self) -> &StandIn {
         &self.stand_in
     }
 
     /// G10: see [`StandIn::note_offer`] and [`StandIn::end_if_needless`].
-    pub(super) fn update_stand_in(
+    pub(crate) fn update_stand_in(
         &mut self,
         refused_until: Option<Instant>,
         is_moved_here: bool,
@@ -325,7 +328,7 @@ impl Reachability {
     }
 
     /// G10: whether this node stands in, but has answered nobody, although clients or observers have tried.
-    pub(super) fn stands_in_vain(&self, now: Instant) -> bool {
+    pub(crate) fn stands_in_vain(&self, now: Instant) -> bool {
         let is_missed = self.reports.is_missed(now)
             && self.reports.missed_for(now) >= VERDICT_TIME + ANNOUNCEMENT_TIMEOUT
             && self.verdict != Some(Serving::Yes);
@@ -333,26 +336,26 @@ impl Reachability {
         self.stand_in.awaits_answer(now) && (is_missed || self.is_handover_due(now))
     }
 
-    pub(super) fn note_giving_back(&mut self, now: Instant) {
+    pub(crate) fn note_giving_back(&mut self, now: Instant) {
         if self.stands_in_vain(now) {
             self.stand_in.give_up();
         }
     }
 
     /// Notes that this node hands the VIP over because of this dead port.
-    pub(super) fn leave_dead_port(&mut self, why: Ineligible, now: Instant) {
+    pub(crate) fn leave_dead_port(&mut self, why: Ineligible, now: Instant) {
         self.dead_port = Some((why, now + DEAD_PORT_PAUSE));
     }
 
     /// The dead port because of which this node has just handed the VIP over.
-    pub(super) fn left_dead_port(&self, now: Instant) -> Option<Ineligible> {
+    pub(crate) fn left_dead_port(&self, now: Instant) -> Option<Ineligible> {
         self.dead_port.clone().filter(|(_, until)| now < *until).map(|(why, _)| why)
     }
 
     // The candidates.
 
     /// A port that would keep clients from the node, which does not own the VIP. `None`: the tests show none.
-    pub(super) fn blockage(&self, node: NodeId, facts: &Facts, view: &View) -> Option<Blockage> {
+    pub(crate) fn blockage(&self, node: NodeId, facts: &Facts, view: &View) -> Option<Blockage> {
         let serving_owner = match self.serving(facts, view) {
             None | Some(Serving::Yes) => facts.owner_node(),
             Some(_) => None,
@@ -362,12 +365,12 @@ impl Reachability {
     }
 
     /// Whether the ports that clients use pass the tests on this node.
-    pub(super) fn are_own_ports_open(&self, ports: &VipPorts, view: &View) -> bool {
+    pub(crate) fn are_own_ports_open(&self, ports: &VipPorts, view: &View) -> bool {
         ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unproven(view.me(), ports))
     }
 
     /// Whether there is an owner that may still serve clients, whatever its checks say.
-    pub(super) fn owner_may_answer(&self, facts: &Facts, view: &View) -> bool {
+    pub(crate) fn owner_may_answer(&self, facts: &Facts, view: &View) -> bool {
         let Some(owner) = facts.owner_node() else { return false };
 
         // A node that finishes connections cannot try the VIP, but it tests the owner's own address.
@@ -393,12 +396,12 @@ impl Reachability {
 
     /// Whether a move to the node may help the clients that this one does not serve. If this one has lost clients that it
     /// served, a node that refuses observers in the same way is worth a try.
-    pub(super) fn may_help(&self, node: NodeId, facts: &Facts, view: &View) -> bool {
+    pub(crate) fn may_help(&self, node: NodeId, facts: &Facts, view: &View) -> bool {
         self.is_better(node, facts, view) || self.clients.seen() == Some(Traffic::ClientLost)
     }
 
     /// Whether the observers that missed the VIP at its last owner do not reach this node either.
-    pub(super) fn is_out_of_reach(&self, view: &View) -> bool {
+    pub(crate) fn is_out_of_reach(&self, view: &View) -> bool {
         self.reports.missed_by(view.now) > 1 && !self.reports.reach(view.me(), view.now)
     }
 }

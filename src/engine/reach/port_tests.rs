@@ -1,7 +1,7 @@
 //! Tests the ports of other nodes, and exchanges the results with all members.
 
 use crate::interface::reach::PortTarget;
-use crate::node::ports::{self, PortTable, TRY_INTERVAL};
+use crate::reach::ports::{self, PortTable, TRY_INTERVAL};
 use crate::time::Instant;
 use crate::vip::Vip;
 use crate::{Action, Engine};
