@@ -3,10 +3,10 @@
 //! Nothing is decided here. The VIPs that these functions make due are stepped afterwards.
 
 use crate::addresses::VipAddresses;
+use crate::adverts::pace::Pace;
 use crate::election::peers::{self, Peer, Receipt};
-use crate::event::Notice;
-use crate::pace::Pace;
-use crate::reason::Ineligible;
+use crate::text::event::Notice;
+use crate::text::reason::Ineligible;
 use crate::time::Instant;
 use crate::vip::{Local, Vip, Vips};
 use crate::vrrp::routers::VirtualRouters;

@@ -12,68 +12,58 @@
 //!
 //! | Modules | Task |
 //! |---|---|
-//! | [`time`], `reason`, `event`, [`addresses`], [`hooks`], `schedule`, `due` | basic types and state machines |
-//! | `interface`, `outbox` | configuration, inputs and actions |
+//! | [`time`], `text/`, [`addresses`], [`hooks`] | basic types and state machines |
+//! | `interface/`, `outbox/` | configuration, inputs and actions, and when these are due |
 //! | `election/` | which nodes are alive and vote; grants as a voter and as a candidate |
-//! | `node/` | this node's configuration, checks and host |
-//! | `view` | what a VIP may read of these two |
+//! | `reach/ports/` | the results of port tests |
+//! | `node/` | this node's configuration, checks, host and real servers |
+//! | `view/` | what a VIP may read of these |
 //! | `pair/` | the rules for two voters that need no majority |
-//! | `vip/` | all that concerns one VIP, and the steps of those that are due |
-//! | [`vrrp`]`/` | virtual routers |
-//! | `majority`, `yielding` | whether the voters can decide, and how a stopping one yields |
-//! | `inputs`, `advertise`, `findings`, `lapses`, `pace`, `port_tests`, `relays`, `voter_updates`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
-//! | `document/`, [`pool`], [`acks`], [`alerts`] | the cluster document, real servers, neighbors and alerts; independent of [`Engine`] |
+//! | [`reach`] | whether clients reach a VIP |
+//! | `vip/` | all else that concerns one VIP, and the steps of those that are due |
+//! | [`vrrp`] | virtual routers |
+//! | `voting/` | whether the voters can decide, and how a stopping one yields |
+//! | `inputs`, `adverts/`, `reach/port_tests`, `voting/updates`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
+//! | `document/`, [`alerts`] | the cluster document and alerts; independent of [`Engine`] |
 
 #![warn(missing_docs)]
 
-pub mod acks;
 pub mod addresses;
-mod advertise;
+mod adverts;
 pub mod alerts;
 mod command;
 mod document;
-mod due;
 mod election;
-mod event;
-mod findings;
-mod first_attempts;
 mod forecast;
 pub mod hooks;
 mod inputs;
 mod interface;
-mod lapses;
-mod majority;
 mod node;
 mod outbox;
-mod pace;
 mod pair;
-pub mod pool;
-mod probe_turns;
 pub mod reach;
-pub mod reason;
-mod relays;
 mod report;
-mod schedule;
-mod slices;
+mod text;
 pub mod time;
 mod view;
 mod vip;
-mod voter_updates;
+mod voting;
 pub mod vrrp;
-mod yielding;
 
+pub use addresses::acks;
 pub use command::{restart, voter_requests};
 pub use document::{consensus, founding, membership};
 pub use election::{candidacy, lease, owner, peers, terms, voter, voters};
 pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
-pub use node::{health, hold_down};
+pub use node::{health, hold_down, pool};
 pub use reach as observers;
+pub use text::reason;
 pub use time::SELF_LEASE;
 pub use vip::{address_probe, cloud_calls};
 pub use vrrp::{receive as vrrp_receive, routers};
 
+use adverts::pace::Pacing;
 use election::Election;
-use event::Notice;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::{NodeId, VipId};
 use node::Node;
@@ -82,6 +72,7 @@ use owner::Owner;
 use routers::VirtualRouters;
 use serde::Serialize;
 use std::collections::BTreeMap;
+use text::event::Notice;
 use time::Instant;
 use view::View;
 use vip::{Vip, Vips};
@@ -154,7 +145,7 @@ pub struct Engine {
     stored_moves: command::stored_moves::StoredMoves,
     /// How often adverts are due.
     #[serde(skip)] // the model loses adverts anyway
-    pacing: pace::Pacing,
+    pacing: Pacing,
     /// The actions that the current call of `handle` will return, and what was passed on before.
     outbox: Outbox,
 }
@@ -187,7 +178,7 @@ impl Engine {
             standby_trial: None,
             has_sent_findings: false,
             stored_moves: Default::default(),
-            pacing: pace::Pacing::new(now),
+            pacing: Pacing::new(now),
             outbox: Outbox::new(now),
         };
         engine.routers.link(&mut engine.vips);

@@ -44,17 +44,11 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all. `ports` is `reach/ports`, which is a part of the node's state.
-const ENGINE_MODULES: [&str; 26] = [
+const ENGINE_MODULES: [&str; 17] = [
     "time",
-    "reason",
-    "event",
+    "text",
     "addresses",
     "hooks",
-    "schedule",
-    "slices",
-    "first_attempts",
-    "probe_turns",
-    "due",
     "interface",
     "outbox",
     "election",
@@ -65,16 +59,13 @@ const ENGINE_MODULES: [&str; 26] = [
     "reach",
     "vip",
     "vrrp",
-    "majority",
-    "yielding",
+    "voting",
     "document",
-    "pool",
-    "acks",
     "alerts",
 ];
 
 /// The files in these modules that only have methods of `Engine`.
-const ENGINE_METHODS: [&str; 1] = ["src/engine/reach/port_tests.rs"];
+const ENGINE_METHODS: [&str; 2] = ["src/engine/reach/port_tests.rs", "src/engine/voting/updates.rs"];
 
 fn layer_of(path: &str) -> u8 {
     LAYERS

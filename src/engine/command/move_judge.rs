@@ -1,11 +1,11 @@
 //! Whether `haclusterd move` would work now, and why not.
 
 use crate::forecast::Outlook;
-use crate::majority::Majority;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::view::{PeerFacts, View};
 use crate::vip::ranking::{Fitness, Ranking};
 use crate::vip::{Vip, Vips};
+use crate::voting::majority::Majority;
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::control::Degree;
 

@@ -7,7 +7,7 @@
 
 pub use crate::interface::SavedState;
 
-use crate::event::Notice;
+use crate::text::event::Notice;
 use crate::time::Instant;
 use crate::{Action, Engine, Parts};
 use haclusterd_proto::control::Mode;

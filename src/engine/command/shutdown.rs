@@ -1,10 +1,10 @@
 //! How a node stops: it hands over its VIPs, gives up its vote if the others need that or if it leaves the cluster, and exits.
 
-use crate::event::Notice;
 use crate::node::ShutdownPhase;
+use crate::text::event::Notice;
 use crate::time::Instant;
 use crate::vip::Vip;
-use crate::yielding::Yielding;
+use crate::voting::yielding::Yielding;
 use crate::{Action, Engine, Parts};
 use std::time::Duration;
 

@@ -5,8 +5,8 @@
 
 use crate::Engine;
 use crate::election::owner::Owner;
-use crate::event::Notice;
 use crate::forecast::{Forecaster, Outlook};
+use crate::text::event::Notice;
 use crate::time::Instant;
 use crate::view::{PeerFacts, View};
 use crate::vip::{Vip, Vips};

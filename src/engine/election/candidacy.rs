@@ -9,7 +9,7 @@
 //! [`Candidacy::step`] gets the [`Conditions`] of the moment and returns the [`Transition`] that follows. It knows neither leases nor voters.
 //! So the same states serve the two-node mode, in which nobody grants anything.
 
-use crate::reason::{Handover, Ineligible};
+use crate::text::reason::{Handover, Ineligible};
 use crate::time::Instant;
 use haclusterd_proto::Term;
 use serde::Serialize;

@@ -5,7 +5,7 @@ use super::history::History;
 use super::hold_down::HoldDown;
 use crate::interface::Config;
 use crate::interface::checks::Track;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::time::Instant;
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::findings::{Finding, Findings};

@@ -11,12 +11,13 @@ pub(crate) mod history;
 pub mod hold_down;
 mod host;
 mod local_health;
+pub mod pool;
 mod stalls;
 
 use crate::election::Election;
 use crate::interface::Config;
 use crate::reach::ports::Ports;
-use crate::reason::OwnerReason;
+use crate::text::reason::OwnerReason;
 use crate::time::Instant;
 use haclusterd_proto::readiness::Readiness;
 use health::Trust;

@@ -1,6 +1,6 @@
 //! The last times at which this node and a voter stood still, and whether that has ended a lease.
 
-use crate::event::Lapse;
+use crate::text::event::Lapse;
 use crate::time::{Instant, Timers};
 use std::time::Duration;
 

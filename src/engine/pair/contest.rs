@@ -1,6 +1,6 @@
 //! P4: which of two owners gives way. Both use this table. If their adverts arrive, they also have the same facts.
 
-use crate::reason::Handover;
+use crate::text::reason::Handover;
 use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::{Priority, Term};
 use std::time::Duration;

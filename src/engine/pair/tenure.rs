@@ -13,9 +13,9 @@
 use super::contest::{self, Contest, Footing};
 use super::interlude::{Interlude, Sign};
 use super::{Claim, Segment};
-use crate::reason::Handover;
-use crate::schedule::Next;
+use crate::text::reason::Handover;
 use crate::time::Instant;
+use crate::time::schedule::Next;
 use haclusterd_proto::{Incarnation, Priority, Term};
 use serde::Serialize;
 use std::time::Duration;

@@ -2,11 +2,10 @@
 //!
 //! A lease only shows that the owner reaches the voters, perhaps over another network. So up to three other nodes connect to the
 //! VIP (`observer`, `reports`), and all nodes test the ports of each other's own addresses (`port_tests`, `ports/`, `vip_ports`).
-//! Neither proves much, because
-//! a firewall may admit clients but not nodes. So while either shows a problem, the owner watches its new connections (`clients`).
-//! It alone weighs this evidence (`verdict`), and all nodes show its verdict. If it does not serve clients, it announces the VIP
-//! again, and then hands it over to a node that may do better. The evidence can be wrong, so it does that rarely. Only a
-//! dead port (`ports/dead_ports.rs`) is certain enough for a handover at once, and as often as it happens.
+//! Neither proves much, because a firewall may admit clients but not nodes. So while either shows a problem, the owner watches its
+//! new connections (`clients`). It alone weighs this evidence (`verdict`), and all nodes show its verdict. If it does not serve
+//! clients, it announces the VIP again, and then hands it over to a node that may do better. The evidence can be wrong, so it does
+//! that rarely. Only a dead port (`ports/dead_ports.rs`) is certain enough for a handover at once, and as often as it happens.
 
 mod clients;
 mod observer;
@@ -22,11 +21,11 @@ pub use crate::interface::reach::{Attempt, PortTarget, Traffic, ports_at};
 pub(crate) use vip_ports::VipPorts;
 
 use crate::election::peers;
-use crate::event::VipNotice;
 use crate::outbox::Outbox;
-use crate::reason::{Blockage, Ineligible};
-use crate::schedule::Next;
+use crate::text::event::VipNotice;
+use crate::text::reason::{Blockage, Ineligible};
 use crate::time::Instant;
+use crate::time::schedule::Next;
 use crate::view::{Facts, View};
 use clients::Clients;
 use haclusterd_proto::NodeId;

@@ -11,7 +11,7 @@ use crate::interface::reach::Attempt;
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
 use crate::reach::ports::{FAILURES_UNTIL_MISSED, RETRY_INTERVAL, TRY_INTERVAL};
-use crate::schedule::Next;
+use crate::time::schedule::Next;
 use crate::time::{Instant, PROBE_INTERVAL};
 use crate::view::{Facts, View};
 use haclusterd_proto::{NodeId, VipId};

@@ -1,7 +1,7 @@
 //! The observers' reports about a VIP's owner. They stay while the VIP has no owner, because candidates rank by them.
 
 use crate::reach::ports::TRY_INTERVAL;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;

@@ -5,7 +5,7 @@
 
 use crate::interface::VipConfig;
 use crate::reach::ports::{Port, PortTable};
-use crate::reason::Blockage;
+use crate::text::reason::Blockage;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;

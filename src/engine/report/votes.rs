@@ -2,7 +2,7 @@
 
 use crate::election::seats::IntendedSize;
 use crate::view::View;
-use crate::yielding::Yielding;
+use crate::voting::yielding::Yielding;
 use std::collections::BTreeMap;
 
 #[derive(Default)]

@@ -1,9 +1,9 @@
 //! Finds the problems that only the engine knows of.
 
-use crate::majority::Majority;
-use crate::reason::Blockage;
+use crate::text::reason::Blockage;
 use crate::view::View;
 use crate::vip::Vips;
+use crate::voting::majority::Majority;
 use crate::vrrp::routers::VirtualRouters;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::problem::{Problem, ProblemKind};

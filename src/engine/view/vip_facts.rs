@@ -2,7 +2,7 @@
 
 use crate::election::candidacy::Phase;
 use crate::interface::VipConfig;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::view::View;
 use haclusterd_proto::{NodeId, Term};
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use super::Vip;
 use super::ranking::{Fitness, Ranking};
 use crate::interface::{Action, NodeServer};
 use crate::outbox::Outbox;
-use crate::reason::{self, Blockage};
+use crate::text::reason::{self, Blockage};
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::VipId;

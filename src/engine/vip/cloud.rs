@@ -2,11 +2,11 @@
 
 use super::cloud_calls::{CHECK_INTERVAL, CallResult, CloudCalls, budget_factor};
 use crate::election::jitter::jitter_ms;
-use crate::event::VipNotice;
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
-use crate::schedule::Next;
+use crate::text::event::VipNotice;
 use crate::time::Instant;
+use crate::time::schedule::Next;
 use crate::view::View;
 use haclusterd_proto::cloud::{CloudReport, CloudStatus};
 use haclusterd_proto::member::line;

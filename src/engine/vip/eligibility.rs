@@ -8,7 +8,7 @@ use super::ranking::{Kept, Offer, Ranking, Switchover};
 use super::{Vip, removal};
 use crate::election::candidacy::Conditions;
 use crate::election::jitter::jitter_ms;
-use crate::reason::{Handover, Ineligible};
+use crate::text::reason::{Handover, Ineligible};
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::Priority;

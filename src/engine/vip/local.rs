@@ -2,11 +2,11 @@
 
 use super::Vip;
 use crate::addresses::VipAddresses;
-use crate::event::VipNotice;
 use crate::outbox::Outbox;
-use crate::reason::Ineligible;
-use crate::schedule::Next;
+use crate::text::event::VipNotice;
+use crate::text::reason::Ineligible;
 use crate::time::Instant;
+use crate::time::schedule::Next;
 use crate::view::View;
 use haclusterd_proto::{MacAddr, Role};
 use serde::Serialize;

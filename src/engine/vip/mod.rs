@@ -46,7 +46,7 @@ use crate::interface::VipConfig;
 use crate::outbox::Outbox;
 use crate::pair::{Lookout, Tenure};
 use crate::reach::Reachability;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::time::Instant;
 use crate::view::{Facts, View};
 use bids::Bids;

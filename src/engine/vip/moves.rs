@@ -3,7 +3,7 @@
 use crate::election::peers::Peer;
 use crate::interface::Action;
 use crate::outbox::Outbox;
-use crate::reason::{Cause, Handover, Ineligible, OwnerReason};
+use crate::text::reason::{Cause, Handover, Ineligible, OwnerReason};
 use crate::time::{Instant, ms};
 use crate::view::{Facts, View};
 use haclusterd_proto::control::Health;

@@ -9,7 +9,7 @@ use crate::interface::Action;
 use crate::node::ShutdownPhase;
 use crate::node::health::Trust;
 use crate::outbox::Outbox;
-use crate::reason::{self, Ineligible};
+use crate::text::reason::{self, Ineligible};
 use crate::view::View;
 
 /// What the hooks of one VIP or virtual router were last told. No decision depends on it.

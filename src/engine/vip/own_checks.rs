@@ -3,7 +3,7 @@
 use crate::interface::VipConfig;
 use crate::node::Node;
 use crate::node::health::Trust;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::view::View;
 use haclusterd_proto::Priority;
 

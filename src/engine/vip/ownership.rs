@@ -3,8 +3,8 @@
 use super::Vip;
 use crate::election::owner::Owner;
 use crate::election::terms;
-use crate::event::VipNotice;
 use crate::outbox::Outbox;
+use crate::text::event::VipNotice;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::{NodeId, Term};

@@ -8,9 +8,9 @@ use crate::pair::{
     self, Claim, Conditions, Contest, Decision, Evidence, Footing, Interest, Lookout, Network, Probes,
     Segment, Tenure,
 };
-use crate::reason::{Handover, Ineligible, OwnerReason};
-use crate::schedule::Next;
+use crate::text::reason::{Handover, Ineligible, OwnerReason};
 use crate::time::Instant;
+use crate::time::schedule::Next;
 use crate::view::View;
 use haclusterd_proto::Term;
 use haclusterd_proto::cluster::Bid;

@@ -4,11 +4,11 @@
 //! first candidate, so a lost message can delay a switchover but never cause a second owner.
 
 use super::bids::Bids;
-use crate::event::VipNotice;
 use crate::interface::StoredMove;
 use crate::outbox::Outbox;
-use crate::schedule::Next;
+use crate::text::event::VipNotice;
 use crate::time::Instant;
+use crate::time::schedule::Next;
 use crate::view::View;
 use haclusterd_proto::cluster::{Bid, Message, Move};
 use haclusterd_proto::{MacAddr, NodeId, VipId};

@@ -7,7 +7,7 @@
 //! they have changed.
 
 use super::bids::Bids;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::view::View;
 use haclusterd_proto::NodeId;
 

@@ -6,7 +6,7 @@
 
 use super::Vip;
 use crate::election::owner::Owner;
-use crate::reason::Ineligible;
+use crate::text::reason::Ineligible;
 use crate::view::View;
 use serde::Serialize;
 use std::time::Duration;

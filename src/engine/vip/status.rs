@@ -3,7 +3,7 @@
 use super::Vip;
 use super::ranking::Ranking;
 use crate::reach::VipPorts;
-use crate::reason::{Ineligible, OwnerReason};
+use crate::text::reason::{Ineligible, OwnerReason};
 use crate::time::ms;
 use crate::view::View;
 use haclusterd_proto::NodeId;

@@ -6,7 +6,7 @@ use super::routers::{RouterState, VirtualRouters};
 use crate::hooks::{HookState, Kind, StateChange};
 use crate::interface::Action;
 use crate::outbox::Outbox;
-use crate::reason::{Ineligible, RouterReason};
+use crate::text::reason::{Ineligible, RouterReason};
 use crate::time::{Instant, ms};
 use crate::view::View;
 use crate::vip::Vips;

@@ -4,7 +4,7 @@
 //! direction, those of the other master keep arriving, even from another link.
 
 use super::router::Advert;
-use crate::reason::OtherMaster;
+use crate::text::reason::OtherMaster;
 use crate::time::Instant;
 use crate::vip::CALM_INTERVAL;
 use crate::vip::address_probe::{AddressProber, DOUBT, Need, SLOW};

@@ -3,7 +3,7 @@
 use super::Health;
 use crate::interface::VipConfig;
 use crate::reach::{Reachability, VipPorts};
-use crate::reason::{Blockage, Ineligible, number};
+use crate::text::reason::{Blockage, Ineligible, number};
 use crate::view::{Facts, View};
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;

@@ -1,7 +1,7 @@
 //! One account of how well a node would serve a VIP. All that the ranking says about health follows from it.
 
 use super::fitness::Severity;
-use crate::reason::Blockage;
+use crate::text::reason::Blockage;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::Standing;
 use haclusterd_proto::ranking::Service;

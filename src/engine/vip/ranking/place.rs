@@ -83,6 +83,6 @@ impl Place {
 
     /// Its effective priority. 0: it is no candidate.
     pub fn priority(&self) -> u8 {
-        crate::reason::number(self.bid.priority)
+        crate::text::reason::number(self.bid.priority)
     }
 }

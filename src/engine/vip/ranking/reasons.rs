@@ -1,7 +1,7 @@
 //! A ranking in words.
 
 use super::{Fitness, Place, Ranking, rules};
-use crate::reason::OwnerReason;
+use crate::text::reason::OwnerReason;
 use crate::time::ms;
 use crate::vip::moves::LastLoss;
 use crate::vip::ownership::Ownership;

@@ -2,7 +2,7 @@
 
 use super::{Fitness, Place, Ranking, Severity};
 use crate::node::history::History;
-use crate::reason::{Handover, number};
+use crate::text::reason::{Handover, number};
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;

@@ -1,7 +1,7 @@
 //! Nodes of 0.6.0 and of this release must have the same order. Otherwise, they could pass a VIP back and forth.
 
 use super::sort;
-use crate::reason::Blockage;
+use crate::text::reason::Blockage;
 use crate::vip::ranking::{Health, Offer, Place, Severity};
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::Standing;

@@ -1,6 +1,6 @@
 //! What the engine logs. The text of each event is made here and nowhere else.
 
-use crate::reason::{Handover, Ineligible, OwnerReason, RouterReason};
+use crate::text::reason::{Handover, Ineligible, OwnerReason, RouterReason};
 use haclusterd_proto::Term;
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::problem::{ProblemKind, REMOVED};

@@ -2,10 +2,10 @@
 
 use crate::election::seats::Seats;
 use crate::election::succession::{Member, Presence, Roster, Yield};
-use crate::majority::Majority;
 use crate::node::ShutdownPhase;
 use crate::time::{Instant, Timers};
 use crate::view::View;
+use crate::voting::majority::Majority;
 use haclusterd_proto::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! Exchanges the results of checks with the other nodes, and finds failures that all of them share.
 
 use crate::Engine;
-use crate::event::Notice;
 use crate::interface::checks::Outcome;
 use crate::node::history::{self, PAGE_MEMORY};
+use crate::text::event::Notice;
 use crate::time::Instant;
 use crate::view::View;
 use haclusterd_proto::NodeId;

@@ -1,7 +1,7 @@
 //! Names the cause of each lease that has ended for lack of answers.
 
 use crate::Engine;
-use crate::event::{Lapse, Notice};
+use crate::text::event::{Lapse, Notice};
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Answer;

@@ -1,12 +1,17 @@
 //! Sends this node's adverts and publishes its member record.
 
+mod findings;
+mod lapses;
+pub(crate) mod pace;
+mod relays;
+
 use crate::Engine;
-use crate::pace::Pace;
-use crate::reason;
+use crate::text::reason;
 use crate::time::Instant;
 use haclusterd_proto::cluster::{Advert, Message};
 use haclusterd_proto::member::{MAX_MACS, MemberRecord};
 use haclusterd_proto::{MacAddr, NodeId};
+use pace::Pace;
 use std::collections::BTreeSet;
 
 impl Engine {

@@ -1,18 +1,23 @@
 //! What the engine passes on: actions for the daemon, answers that wait for the next advert, and log messages.
 
+mod due;
+mod first_attempts;
+mod probe_turns;
+mod slices;
+
 use crate::addresses::AddressAction;
-use crate::due::Due;
-use crate::event::Notice;
-use crate::first_attempts::FirstAttempts;
 use crate::interface::{Action, Event, SavedState};
-use crate::probe_turns::ProbeTurns;
-use crate::reason::OwnerReason;
-use crate::slices::Slices;
+use crate::text::event::Notice;
+use crate::text::reason::OwnerReason;
 use crate::time::Instant;
+use due::Due;
+use first_attempts::FirstAttempts;
 use haclusterd_proto::cluster::{Answer, Message, Release, Takeover};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::{NodeId, Term, VipId};
+use probe_turns::ProbeTurns;
 use serde::Serialize;
+use slices::Slices;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 //! that it can hand over, and the candidate learns which node owns the VIP.
 
 use crate::Engine;
+use crate::adverts::pace::Pace;
 use crate::election::peers::{MAX_PEERS, Peer};
-use crate::pace::Pace;
 use crate::time::{Instant, SPARE_INTERVAL};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{Message, Missing, Move, Relayed};

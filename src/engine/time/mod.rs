@@ -3,6 +3,8 @@
 //! The engine reads no clock itself: each call passes the current time. Wall-clock time is never used, because it can
 //! be set.
 
+pub(crate) mod schedule;
+
 use core::ops::Add;
 use haclusterd_proto::cluster::Advert;
 use serde::{Deserialize, Serialize};

@@ -3,10 +3,10 @@
 //! [`crate::election::voters`] decides how the voter set changes, and [`crate::election::voter`] which bids are granted.
 
 use crate::election::voter::Rules;
-use crate::event::Notice;
 use crate::node::ShutdownPhase;
+use crate::text::event::Notice;
 use crate::time::Instant;
-use crate::yielding::Yielding;
+use crate::voting::yielding::Yielding;
 use crate::{Action, Engine};
 use haclusterd_proto::cluster::{Freed, Message, Silent, Step, VoterSet};
 use haclusterd_proto::control::Mode;

@@ -4,6 +4,8 @@
 //! the kernel's answer. So an address is never announced before it is there, and a lease is never released while the
 //! address is still there.
 
+pub mod acks;
+
 use crate::time::Instant;
 use serde::Serialize;
 use std::time::Duration;
