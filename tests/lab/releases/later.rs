@@ -9,10 +9,10 @@ use std::fs;
 use std::process::Command;
 
 /// With this variable, the daemon has one more level, which the key needs.
-pub const NEXT_RELEASE: (&str, &str) = ("HACLUSTERD_TEST_NEW_KEY", "cluster.all_failed");
+const NEXT_RELEASE: (&str, &str) = ("HACLUSTERD_TEST_NEW_KEY", "cluster.all_failed");
 
 /// Returns the command that adds this key to the cluster settings.
-pub fn apply_with(lab: &Lab, key: &str) -> String {
+fn apply_with(lab: &Lab, key: &str) -> String {
     let file = lab.nodes[0].log_file().with_file_name("settings.toml");
     let text = lab.nodes[0].must(&["settings", "show"]);
     fs::write(&file, text.replace("[cluster]\n", &format!("[cluster]\n{key} = \"release\"\n"))).unwrap();
