@@ -4,7 +4,6 @@
 //! The bids and verdicts for a thousand VIPs rarely change. So a long list is sent once, and after that only its
 //! digest. An advert for a thousand VIPs then costs as much as one for a single VIP.
 
-use crate::VipId;
 use crate::cluster::{Bid, MAX_MESSAGE, Message, Verdict};
 use crate::codec::{self, DecodeError, EncodeError};
 use serde::{Deserialize, Serialize};
@@ -43,22 +42,10 @@ pub enum List {
     Whole,
     /// No entry, because the list is this one.
     Same(ListName),
-    /// The entries that differ from this list, which has the same VIPs. Only 0.1.1 and earlier builds send
-    /// this and `Runs`.
-    Changes(ListName),
-    /// Like `Changes`, and for each entry the number of following VIPs that have the same content.
-    Runs(ListName, Vec<u16>),
 }
 
-/// An entry of a list. Lists are ordered by VIP.
-pub trait Entry: Clone + PartialEq {
-    /// The VIP to which the entry applies.
-    fn vip(&self) -> VipId;
-
-    /// An entry for the same VIP that says what `other` says about its own.
-    #[must_use]
-    fn with_content_of(&self, other: &Self) -> Self;
-
+/// An entry of a list.
+pub trait Entry: Sized {
     /// The digest of a list. `None`: the list is so short that it is always sent whole.
     ///
     /// # Errors
@@ -69,28 +56,12 @@ pub trait Entry: Clone + PartialEq {
 // The functions that encode and decode lists are not generic. So they are compiled with this crate, for speed.
 
 impl Entry for Bid {
-    fn vip(&self) -> VipId {
-        self.vip
-    }
-
-    fn with_content_of(&self, other: &Bid) -> Bid {
-        Bid { vip: self.vip, addresses: self.addresses.clone(), ..*other }
-    }
-
     fn name_of(list: &[Bid]) -> Result<Option<ListName>, EncodeError> {
         ListName::of(list)
     }
 }
 
 impl Entry for Verdict {
-    fn vip(&self) -> VipId {
-        self.vip
-    }
-
-    fn with_content_of(&self, other: &Verdict) -> Verdict {
-        Verdict { vip: self.vip, ..*other }
-    }
-
     fn name_of(list: &[Verdict]) -> Result<Option<ListName>, EncodeError> {
         ListName::of(list)
     }

@@ -1,4 +1,4 @@
-//! An example of every message, and of everything that is signed or hashed. Each must have the bytes that the releases have
+//! An example of every message, and of everything that is signed or hashed. Each must have the bytes that the last release has
 //! written to `tests/released/COMMIT/messages.txt`. With `RECORD_MESSAGES=FILE`, the test writes such a file.
 //!
 //! The examples never change. A new kind of message gets a new example, and the `match` in its list demands that.
@@ -237,13 +237,10 @@ fn add_packets(examples: &mut Examples) {
     }
     let name_of = |count| Bid::name_of(&(0..count).map(bid).collect::<Vec<_>>()).unwrap().unwrap();
     let (one, other) = (name_of(100), name_of(101));
-    for list in [List::Same(one), List::Changes(one), List::Runs(one, vec![0, 999])] {
-        let name = match list {
-            List::Whole | List::Same(_) | List::Changes(_) | List::Runs(..) => "list",
-        };
-        let have = Have { bids: Some(one), verdicts: Some(other) };
-        examples.message(name, &Packet { have, list, message: Message::Advert(advert()) });
-    }
+    let list = List::Same(one);
+    let (List::Whole | List::Same(_)) = list;
+    let have = Have { bids: Some(one), verdicts: Some(other) };
+    examples.message("list", &Packet { have, list, message: Message::Advert(advert()) });
 }
 
 fn document(step: Step) -> Document {

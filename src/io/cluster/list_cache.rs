@@ -134,17 +134,9 @@ impl<T: Entry> History<T> {
     /// Completes a received list, and remembers it. An unchanged list keeps its `Arc`, so that others can compare
     /// pointers instead of contents.
     fn fill_in(&mut self, list: &mut Arc<[T]>, content: List) -> Result<(), Unread> {
-        match content {
-            List::Whole => {}
-            List::Same(name) => {
-                *list = self.confirm(name).ok_or(Unread::Unknown)?;
-                return Ok(());
-            }
-            List::Changes(base) => return self.fill_in(list, List::Runs(base, vec![0; list.len()])),
-            List::Runs(base, repeats) => {
-                let base = self.confirm(base).ok_or(Unread::Unknown)?;
-                *list = with_changes(&base, list, &repeats).ok_or(Unread::Unknown)?;
-            }
+        if let List::Same(name) = content {
+            *list = self.confirm(name).ok_or(Unread::Unknown)?;
+            return Ok(());
         }
         // The engine refuses longer lists.
         if list.len() <= MAX_VIPS
@@ -197,21 +189,6 @@ fn leave_out<T: Entry>(
         }
         _ => Ok(List::Whole),
     }
-}
-
-/// Applies a [`List::Runs`] to `base`. `None`: a changed VIP is not in `base` or not in its order, or the
-/// repeats do not fit.
-fn with_changes<T: Entry>(base: &[T], changes: &[T], repeats: &[u16]) -> Option<Arc<[T]>> {
-    let mut list: Arc<[T]> = base.into();
-    let mut entries = Arc::get_mut(&mut list)?.iter_mut();
-    for (first, count) in changes.iter().zip(repeats) {
-        *entries.find(|entry| entry.vip() == first.vip())? = first.clone();
-        for _ in 0..*count {
-            let entry = entries.next()?;
-            *entry = entry.with_content_of(first);
-        }
-    }
-    (changes.len() == repeats.len()).then_some(list)
 }
 
 #[cfg(test)]
@@ -304,24 +281,6 @@ mod tests {
         list.into()
     }
 
-    /// Encodes an advert as 0.1.1 does if the receiver has `base`, which has the same VIPs.
-    fn as_changes(base: &[Bid], list: &[Bid]) -> Vec<u8> {
-        let (mut changes, mut repeats) = (Vec::new(), Vec::new());
-        let mut pairs = base.iter().zip(list).peekable();
-        while let Some((_, first)) = pairs.find(|(old, new)| old != new) {
-            let run = std::iter::from_fn(|| pairs.next_if(|(old, new)| old.with_content_of(first) == **new));
-            repeats.push(u16::try_from(run.count()).unwrap());
-            changes.push(first.clone());
-        }
-        let name = Bid::name_of(base).unwrap().unwrap();
-        let list = if repeats.iter().all(|count| *count == 0) {
-            List::Changes(name)
-        } else {
-            List::Runs(name, repeats)
-        };
-        Packet { have: Have::default(), list, message: advert(&changes.into()) }.encode().unwrap()
-    }
-
     fn content(bytes: &[u8]) -> List {
         Packet::decode(bytes).unwrap().list
     }
@@ -337,54 +296,6 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_0_1_1_are_applied_to_the_list_that_they_name() {
-        let old = bids(1000, 7);
-        let (mut a, mut b) = caches_after_confirmation(&old);
-        let new = changed(&old, 3);
-        let newer = changed(&new, 999);
-        for expected in [&new, &newer] {
-            let sent = as_changes(&old, expected);
-            assert!(matches!(content(&sent), List::Changes(_)));
-            assert_eq!(&list(b.unpack(A, &sent).unwrap()), expected);
-            assert!(matches!(ListCache::default().unpack(A, &sent), Err(Unread::Unknown)));
-        }
-        a.unpack(B, &bytes(b.pack(A, advert(&old)).unwrap())).unwrap();
-        assert!(matches!(content(&bytes(a.pack(B, advert(&newer)).unwrap())), List::Same(_)));
-    }
-
-    #[test]
-    fn changes_for_unknown_vips_are_refused() {
-        let all = bids(100, 7);
-        assert_eq!(with_changes(&all[..50], &all[49..51], &[0, 0]), None);
-        assert_eq!(with_changes(&all, &[all[2].clone(), all[1].clone()], &[0, 0]), None);
-    }
-
-    #[test]
-    fn runs_that_do_not_fit_the_list_are_refused() {
-        let all = bids(100, 7);
-        assert!(with_changes(&all, &all[98..99], &[1]).is_some());
-        for (changes, repeats) in
-            [(&all[98..99], &[2][..]), (&all[1..3], &[1, 0]), (&all[1..3], &[0]), (&[], &[0])]
-        {
-            assert_eq!(with_changes(&all, changes, repeats), None, "{repeats:?}");
-        }
-    }
-
-    #[test]
-    fn runs_of_0_1_1_hand_over_a_thousand_vips() {
-        let with_own_address = |bid: &Bid| Bid { addresses: vec![AddrId(bid.vip.0)].into(), ..bid.clone() };
-        let old: Arc<[Bid]> = bids(1000, 7).iter().map(with_own_address).collect();
-        let (_, mut b) = caches_after_confirmation(&old);
-        let mut new = old.to_vec();
-        new[16..].iter_mut().for_each(|bid| (bid.want, bid.holds) = (false, None));
-        new[500].addresses = Arc::default();
-        let new = changed(&new, 700);
-        let sent = as_changes(&old, &new);
-        assert!(matches!(content(&sent), List::Runs(..)) && sent.len() <= MAX_DATAGRAM);
-        assert_eq!(list(b.unpack(A, &sent).unwrap()), new);
-    }
-
-    #[test]
     fn lost_late_and_repeated_packets_never_cause_a_wrong_list_and_the_caches_recover() {
         for seed in 0..50 {
             let mut rng = fastrand::Rng::with_seed(seed);
@@ -393,7 +304,6 @@ mod tests {
             let (mut to_b, mut to_a) = (Vec::new(), Vec::new());
             let reply = |b: &mut ListCache| bytes(b.pack(A, advert(&bids(1, 1))).unwrap());
             for _ in 0..60 {
-                let before = sent.clone();
                 sent = match rng.u8(..8) {
                     0 => bids(rng.u64(1..30), 7),
                     1 => bids(sent.len() as u64, rng.u64(7..10)),
@@ -401,9 +311,6 @@ mod tests {
                     _ => changed(&sent, rng.usize(..sent.len())),
                 };
                 to_b.push((bytes(a.pack(B, advert(&sent)).unwrap()), sent.clone()));
-                if rng.bool() && before.len() == sent.len() && Bid::name_of(&before).unwrap().is_some() {
-                    to_b.last_mut().unwrap().0 = as_changes(&before, &sent);
-                }
                 to_a.push(reply(&mut b));
                 let recent = rng.usize(to_b.len().saturating_sub(4)..to_b.len());
                 if let Ok(message) = b.unpack(A, &to_b[recent].0) {
