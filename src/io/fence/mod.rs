@@ -45,7 +45,6 @@ mod writer;
 pub use error::FenceError;
 pub use extras::missing_features;
 pub use layout::{Layout, accepts_missing_interfaces};
-pub use socket::EventSocket;
 
 use crate::engine::time::Instant;
 use crate::io::sys::clock;

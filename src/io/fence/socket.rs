@@ -1,15 +1,11 @@
-//! The netlink sockets for nf_tables.
+//! The netlink socket for nf_tables.
 
 use super::wire::{self, Batch, Bytes, TableFamily};
 pub(super) use crate::io::sys::netlink::ANSWER_TIMEOUT;
-use crate::io::sys::netlink::blocking::{
-    BlockingSocket, NETLINK_NETFILTER, RECEIVE_BUFFER_SIZE, Reply, Requests,
-};
-use netlink_sys::Socket as Netlink;
-use rustix::buffer::spare_capacity;
+use crate::io::sys::netlink::blocking::{BlockingSocket, NETLINK_NETFILTER, Reply, Requests};
 use rustix::io::Errno;
+use rustix::net::netdevice;
 use rustix::net::sockopt::set_socket_send_buffer_size_force;
-use rustix::net::{RecvFlags, netdevice, recv};
 use std::io;
 use std::ops::ControlFlow::{Break, Continue};
 
@@ -25,40 +21,9 @@ pub const GENERATION_STEP: &str = "report the generation of its nftables ruleset
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
 const NFT_MSG_GETGEN: u8 = 16;
 const NFTA_GEN_ID: u16 = 1;
-const NFNLGRP_NFTABLES: u32 = 7;
 
 #[derive(Debug)]
 pub struct Socket(BlockingSocket);
-
-/// Receives an event whenever any program changes the nftables ruleset.
-///
-/// The daemon does not use this. While such a socket is open, the kernel builds a message for each changed element, and
-/// keeps all until the transaction ends. Reloading a large blocklist can then exhaust the host's memory.
-#[derive(Debug)]
-pub struct EventSocket(Netlink);
-
-impl EventSocket {
-    pub fn open() -> io::Result<EventSocket> {
-        let mut netlink = Netlink::new(NETLINK_NETFILTER)?;
-        netlink.bind_auto()?;
-        netlink.add_membership(NFNLGRP_NFTABLES)?;
-        Ok(EventSocket(netlink))
-    }
-
-    /// Returns once a table was deleted, a rule was added to the fence, or events were lost.
-    pub fn wait_for_deletion(&self) -> io::Result<()> {
-        let mut buffer = Vec::with_capacity(RECEIVE_BUFFER_SIZE);
-        loop {
-            buffer.clear();
-            match recv(&self.0, spare_capacity(&mut buffer), RecvFlags::empty()) {
-                Ok(_) if wire::may_concern_fence(&buffer) => return Ok(()),
-                Ok(_) | Err(Errno::INTR) => {}
-                Err(Errno::NOBUFS) => return Ok(()),
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-}
 
 /// Why the kernel did not do something.
 #[derive(Debug)]

@@ -7,8 +7,9 @@
 //!
 //! The usual renewal needs no transaction. While the queue is empty, the core thread does it itself, which saves a wake-up.
 //!
-//! Between commands, the thread polls for changes by other programs. It must not subscribe to them: see
-//! [`EventSocket`](super::EventSocket).
+//! Between commands, the thread polls for changes by other programs. It must not subscribe to them: the kernel would then
+//! build a message for each changed element, and keep all until the transaction ends. Reloading a large blocklist could
+//! exhaust the host's memory.
 //!
 //! If there is no fence, only the lifetimes of the addresses, in whole seconds, end a VIP when the daemon cannot.
 

@@ -8,11 +8,10 @@
 //! +--------+---------+-------------+--------------+
 //! ```
 
-use super::rules::NFT_MSG_NEWRULE;
-use super::table::{Family, NAME, NFT_MSG_DELTABLE, NFTA_TABLE_NAME};
+use super::table::Family;
 pub use crate::io::sys::netlink::attributes::{Bytes, attribute, attributes, octets, text};
+use crate::io::sys::netlink::blocking::Requests;
 pub use crate::io::sys::netlink::blocking::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
-use crate::io::sys::netlink::blocking::{Reply, Requests, messages};
 use std::net::IpAddr;
 
 // The kernel's names and numbers.
@@ -180,16 +179,6 @@ pub fn address_bytes(addr: IpAddr) -> Vec<u8> {
         IpAddr::V4(addr) => addr.octets().into(),
         IpAddr::V6(addr) => addr.octets().into(),
     }
-}
-
-/// Whether one of these events says that a table was deleted, or that a rule was added to the fence, as by a saved ruleset.
-pub fn may_concern_fence(datagram: &[u8]) -> bool {
-    messages(datagram).any(|message| {
-        let Reply::Answer { content, .. } = message.reply else { return false };
-        let table = || text(attribute(content.get(FAMILY_HEADER_LENGTH..)?, NFTA_TABLE_NAME)?);
-        message.kind == nf_tables(NFT_MSG_DELTABLE)
-            || message.kind == nf_tables(NFT_MSG_NEWRULE) && table() == Some(NAME)
-    })
 }
 
 #[cfg(test)]

@@ -159,11 +159,7 @@ pub struct Activity {
 }
 
 /// Resets the open connections for which `is_wanted` returns true. Their `server` is this host's end.
-pub fn reset_if(is_wanted: impl Fn(&Connection, Activity) -> bool) -> io::Result<()> {
-    reset_among(&BTreeSet::new(), is_wanted)
-}
-
-/// Like [`reset_if`], but faster. `of`: the only addresses of this host that `is_wanted` accepts. Empty: unknown.
+/// `of`: the only addresses of this host that `is_wanted` accepts. Empty: unknown.
 pub(in crate::io) fn reset_among(
     of: &BTreeSet<IpAddr>,
     mut is_wanted: impl FnMut(&Connection, Activity) -> bool,
