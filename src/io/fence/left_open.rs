@@ -1,8 +1,8 @@
-//! Reads which addresses the tables of an earlier incarnation still let pass, in any layout and from any release.
+//! Reads which addresses the tables of an earlier incarnation still let pass, in any layout.
 
 use super::elements::{elements, time_of_timer};
 use super::socket::{Refusal, Socket};
-use super::table::{self, ALIVE, LEASED, Set};
+use super::table::{ALIVE, LEASED, Set};
 use super::wire::{self, TableFamily};
 use super::{FenceError, Layout, MAX_ATTEMPTS, MAX_JIFFY};
 use crate::engine::time::Instant;
@@ -41,14 +41,7 @@ fn open_addresses(socket: &mut Socket) -> Result<Option<Vec<(IpAddr, Duration)>>
 fn open_in(socket: &mut Socket, table: TableFamily) -> Result<Option<Vec<(IpAddr, Duration)>>, Refusal> {
     let Some(alive) = elements(socket, table, ALIVE)? else { return Ok(None) };
     let Some(leased) = elements(socket, table, LEASED)? else { return Ok(None) };
-    let Some(has_leased) = table::has_set(socket, table, LEASED)? else { return Ok(None) };
-    let (common_end, last_end) = if has_leased {
-        (time_of_timer(&alive), time_of_timer(&leased))
-    } else {
-        // In release 0.1.1, the keys of this set are ethertypes. 0x88b5 has the time for finishing connections.
-        let common = alive.iter().filter(|(key, _)| *key != [0x88, 0xb5]);
-        (common.filter_map(|(_, remaining)| *remaining).min(), Some(Duration::MAX))
-    };
+    let (common_end, last_end) = (time_of_timer(&alive), time_of_timer(&leased));
     let mut open = Vec::new();
     for family in table.address_families() {
         let sets = [Set::Lease, Set::Kept, Set::Finish].map(|set| elements(socket, table, set.name(family)));

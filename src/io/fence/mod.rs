@@ -252,12 +252,8 @@ impl Fence {
         self.writer.change_features(&mut self.wanted, extras.features)
     }
 
-    /// Prepares the table for the next incarnation. That may be release 0.1.1, which only knows the first layout, and
-    /// would not remove the tables of [`packet_copies`].
+    /// Removes the tables of [`packet_copies`], before the fence is left to the next incarnation.
     fn leave(mut self) -> Result<(), FenceError> {
-        if self.writer.features().layout != self.first_features.layout {
-            self.writer.change_features(&mut self.wanted, self.first_features)?;
-        }
         if self.copier.is_empty() {
             return Ok(());
         }

@@ -404,12 +404,6 @@ fn chains_of(
     Ok(Some(chains))
 }
 
-/// Whether our table has this set. `None`: its sets changed meanwhile.
-pub fn has_set(socket: &mut Socket, family: TableFamily, name: &str) -> Result<Option<bool>, Refusal> {
-    let is_named = |set: &Vec<u8>| wire::attribute(set, NFTA_SET_NAME).and_then(wire::text) == Some(name);
-    Ok(list(socket, family, NFT_MSG_GETSET, |_| ())?.map(|sets| sets.iter().any(is_named)))
-}
-
 /// Lists the parts of our table of one kind; none if there is no table. `None`: they changed meanwhile.
 pub fn list(
     socket: &mut Socket,

@@ -1,7 +1,7 @@
 //! Where the kernel shows packets to the fence. Both layouts have the same sets and the same [rules](super::chains).
 //! Each has a file that implements [`Tables`], and only this file chooses between them.
 //!
-//! The fence starts in [`Layout::Netdev`] if it can, because that is quick and older releases know it. On kernels that
+//! The fence starts in [`Layout::Netdev`] if it can, because that is quick. On kernels that
 //! cannot load such a table at boot, it then changes to [`Layout::Ip`], in one transaction.
 //!
 //! The fence is the first to see an incoming packet and the last to see an outgoing one, so that no other program rewrites
