@@ -14,7 +14,6 @@ use crate::engine::vrrp_receive::ReceivedAdvert;
 use crate::io::Inputs;
 use crate::io::locked;
 use crate::io::sys::clock;
-use haclusterd_proto::VipId;
 use haclusterd_proto::vrrp::{
     Auth, Coverage, Flaw, Password, Repr, Version as Wired, Vrid, VrrpPriority, ah, hmac,
 };
@@ -41,9 +40,6 @@ pub struct Adverts {
     sequence: AtomicU32,
     /// The sequence numbers of adverts with an HMAC.
     sequences: Arc<Mutex<Sequences>>,
-    /// The virtual routers that have heard a peer in the standard's multicast group. Releases up to 0.1.1 use it whatever
-    /// a keepalived.conf says, so a router with another group then sends to both.
-    heard_in_standard_group: Arc<Mutex<BTreeSet<VipId>>>,
     inputs: Inputs,
 }
 
@@ -67,7 +63,6 @@ impl Adverts {
             counts: DropCounts::default(),
             sequence: AtomicU32::new(0),
             sequences: Arc::default(),
-            heard_in_standard_group: Arc::default(),
             inputs,
         }
     }
@@ -107,7 +102,6 @@ impl Adverts {
     /// The function that handles packets for these virtual routers.
     fn packet_handler(&self, routers: Vec<Vrrp>) -> PacketHandler {
         let (counts, inputs, sequences) = (self.counts.clone(), self.inputs.clone(), self.sequences.clone());
-        let in_standard_group = self.heard_in_standard_group.clone();
         Arc::new(move |packet| match heard(&routers, &packet) {
             Ok(Some(mut heard)) => {
                 let router = routers.iter().find(|router| router.vip.id == heard.vip);
@@ -116,9 +110,6 @@ impl Adverts {
                     let verdict = hmac::verify(&packet.message, packet.source, &hmac.keys);
                     let sender = (router.vrid, packet.source);
                     heard.authentic &= locked(&sequences).accept(hmac, sender, verdict, SystemTime::now());
-                }
-                if heard.authentic && is_standard_group(&packet) {
-                    locked(&in_standard_group).insert(heard.vip);
                 }
                 inputs(Input::Vrrp(Box::new(heard)));
             }
@@ -167,11 +158,6 @@ impl Adverts {
             sender.send(source, to, &message).is_ok()
         };
         match router.peers.as_slice() {
-            [] if router.multicast_group.is_some()
-                && locked(&self.heard_in_standard_group).contains(&router.vip.id) =>
-            {
-                send(destination(router)) & send(To::Multicast)
-            }
             [] => send(destination(router)),
             // If one peer cannot be reached, the others still get the advert.
             peers => peers.iter().filter(|peer| !send(To::Unicast(peer.addr))).count() == 0,
@@ -240,9 +226,7 @@ pub fn heard(routers: &[Vrrp], packet: &VrrpPacket) -> Result<Option<ReceivedAdv
     let advert = read(packet)?;
     // Another group of hosts can use the same VRID with another multicast group.
     let is_its_group = |router: &Vrrp| {
-        is_standard_group(packet) && advert.addresses.iter().any(|address| router.listed.contains(address))
-            || !packet.destination.is_multicast()
-            || packet.destination == destination(router).address(packet.source)
+        !packet.destination.is_multicast() || packet.destination == destination(router).address(packet.source)
     };
     let ours = routers.iter().filter(|router| router.vrid == advert.vrid.get() && is_its_group(router));
     let lacks_sender = |router: &&Vrrp| router.peers.iter().all(|peer| peer.addr != packet.source);
@@ -293,10 +277,6 @@ pub fn wire_of(router: &Vrrp) -> Wire {
         (false, true) => Wire::V4Ah,
         (false, false) => Wire::V4,
     }
-}
-
-fn is_standard_group(packet: &VrrpPacket) -> bool {
-    packet.destination == To::Multicast.address(packet.source)
 }
 
 /// Where a virtual router without peers sends its adverts.
