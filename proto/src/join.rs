@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! joiner                                   any member
-//!    | <=== TLS 1.3, ALPN hacl-join/1 ===>  |   both present their keys
+//!    | <=== TLS 1.3, ALPN hacl-join/N ===>  |   both present their keys
 //!    | JoinRequest{token, proof}       ---> |   proof = HMAC(key of the token, TLS exporter, request)
 //!    | <--- Accepted{welcome, proof}        |   the cluster has agreed that the token is used and the node is a member
 //!    | <--- or Refused(why)                 |
@@ -197,7 +197,7 @@ pub fn welcome_is_proven(key: &TokenKey, exporter: &Exporter, welcome: &[u8], pr
     hmac::verify(&mac_key(key), &reply_bytes(exporter, welcome), proof).is_ok()
 }
 
-/// Hides a token's secret, or reveals it again. From level 4 on, the hidden secret follows the request, as in SCRAM (RFC 5802).
+/// Hides a token's secret, or reveals it again. The hidden secret follows the request, as in SCRAM (RFC 5802).
 /// Members always require it, because the key alone is in the cluster document.
 #[must_use]
 pub fn mask_secret(secret: [u8; 16], key: &TokenKey, exporter: &Exporter) -> [u8; 16] {

@@ -1,7 +1,8 @@
 //! Levels let releases work together. A *level* is a set of formats: messages, files and keys of the cluster settings.
 //!
-//! A release reads and writes all levels up to its own. It writes everything at the lowest level that can express it, so a
-//! cluster that uses nothing new also works with older releases. The formats of a released level never change.
+//! A release reads the files of all levels up to its own, and works with peers from [`Level::OLDEST`] on. It writes everything at
+//! the lowest of these levels that can express it, so a cluster that uses nothing new also works with the last release. The
+//! formats of a released level never change.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -57,11 +58,6 @@ impl Level {
     pub const FINISH_PORTS: Level = Level(6);
     /// The level of this release.
     pub const NEWEST: Level = Level::FINISH_PORTS;
-
-    /// This level and all lower ones, the highest first.
-    pub fn and_lower(self) -> impl Iterator<Item = Level> {
-        (Level::FIRST.0..=self.0).rev().map(Level)
-    }
 }
 
 /// What does not name its level comes from a release of the first one.

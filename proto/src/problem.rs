@@ -101,6 +101,13 @@ impl Problem {
         self.code == Problem::from(ProblemKind::Removed).code
     }
 
+    /// Whether this is [`ProblemKind::TooOld`]. The other kinds with its code have an instance.
+    #[must_use]
+    pub fn is_refusal(&self) -> bool {
+        self.instance == 0
+            && self.code == Problem::from(ProblemKind::TooOld { node: "", is_pair: false }).code
+    }
+
     /// Whether this is [`ProblemKind::StateUnwritable`].
     #[must_use]
     pub fn is_unwritable_state(&self) -> bool {

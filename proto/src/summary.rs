@@ -104,14 +104,20 @@ impl Snapshot {
             .filter_map(|vip| self.vip_problem(vip).or_else(|| reported_conflict(vip, &reported)))
             .collect();
         let served = self.vips.len() - problems.len();
-        if self.is_stranded() {
+
+        // A refused node seems to have failed, but it runs. Starting it would not help, and a recovery could cause two owners.
+        let (refusals, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(Problem::is_refusal);
+        let is_refused = |name: &String| refusals.iter().any(|it| it.subject.as_ref() == Some(name));
+        problems.extend(refusals.iter().cloned());
+
+        if self.is_stranded() && !self.cluster.voters.iter().any(is_refused) {
             problems.extend(self.voters_problem());
         }
         problems.extend(self.cluster.shared_failures.iter().filter_map(|check| self.shared_problem(check)));
         problems.extend(
             self.members
                 .iter()
-                .filter(|member| !self.has_only_shared_pages(member))
+                .filter(|member| !self.has_only_shared_pages(member) && !is_refused(&member.name))
                 .filter_map(|member| self.member_problem(member)),
         );
         problems.extend(self.standby_problem());
@@ -442,7 +448,7 @@ fn is_dead(vip: &Vip, owner: &Member) -> bool {
         return rank.service == Service::Dead;
     }
 
-    // The owner is no longer a candidate, or the snapshot is of an earlier release. The first ones report no degrees.
+    // The owner is no longer a candidate. Its degrees may not have arrived yet.
     match (vip.owner_failure, owner.failure) {
         (None, None) => vip.checks.is_none() && owner.health == Health::Failed && owner.priority.is_none(),
         (degree, _) => degree == Some(Degree::Down) && !vip.owner_answers,

@@ -10,7 +10,7 @@ use haclusterd_proto::codec;
 use haclusterd_proto::document::{Document, Member, ProvenDocument};
 use haclusterd_proto::join::{EXPORTER_LABEL, JoinRefusal, JoinReply, JoinRequest, mask_secret};
 use haclusterd_proto::token::{Token, TokenId, TokenRecord};
-use haclusterd_proto::{ClusterId, Level, NodeId, Role};
+use haclusterd_proto::{ClusterId, NodeId, Role};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -304,21 +304,19 @@ async fn send_changed_request(
     token: &Token,
     change: impl FnOnce(&mut JoinRequest),
 ) -> JoinReply {
-    send_request(first, token, Level::NEWEST, Some(token.secret), change).await
+    send_request(first, token, Some(token.secret), change).await
 }
 
 /// Sends a join request without the normal client, after `change` has changed it, and returns the reply.
 async fn send_request(
     first: &Node,
     token: &Token,
-    level: Level,
     secret: Option<[u8; 16]>,
     change: impl FnOnce(&mut JoinRequest),
 ) -> JoinReply {
-    let config = tls::client_config_for_join_at(&Identity::generate().unwrap(), level).unwrap();
+    let config = tls::client_config_for_join(&Identity::generate().unwrap()).unwrap();
     let endpoint = quinn::Endpoint::client(LOCALHOST.parse().unwrap()).unwrap();
     let connection = endpoint.connect_with(config, first.address, SERVER_NAME).unwrap().await.unwrap();
-    assert_eq!(tls::level_of(&connection), level);
     let mut exporter = [0; 32];
     connection.export_keying_material(&mut exporter, EXPORTER_LABEL, &[]).unwrap();
     let request = JoinRequest {
@@ -360,11 +358,9 @@ async fn key_of_a_token_is_not_enough_to_join() {
     let first = Node::first().await;
     let token = first.token(wanted());
 
-    for level in Level::NEWEST.and_lower() {
-        for secret in [None, Some([0; 16])] {
-            let reply = send_request(&first, &token, level, secret, |_| {}).await;
-            assert!(matches!(reply, JoinReply::Refused(_)), "level {level}: {reply:?}");
-        }
+    for secret in [None, Some([0; 16])] {
+        let reply = send_request(&first, &token, secret, |_| {}).await;
+        assert!(matches!(reply, JoinReply::Refused(_)), "{reply:?}");
     }
     assert_eq!(first.document.lock().unwrap().document.tokens[0].uses_left, 1);
 }

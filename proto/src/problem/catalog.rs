@@ -439,6 +439,13 @@ catalog! {
         text: "{requirement} but {node} has level {level}: upgrade {node}, or run `haclusterd settings undo` \
                on one node only";
     }
+    /// `is_pair`: that node and this one are the only two voters.
+    TooOld { node: &'a str, is_pair: bool } = "release_too_old", Reporter {
+        subject: node;
+        text: "{node} runs a release older than 0.6.0 and is refused{}: upgrade {node} to 0.6.0, or stop its daemon and \
+               then upgrade it to this release",
+            if is_pair { ", so this node owns no VIP while it runs" } else { "" };
+    }
     Unreadable { node: &'a str, what: &'a str, version: &'a str } = "release_unreadable", Reporter {
         each: node, what, version;
         text: "this node cannot read the {what} of {node}, so a failover may be late or fail: install the same release \

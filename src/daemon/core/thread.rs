@@ -7,7 +7,6 @@ use super::lateness::Lateness;
 use super::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore, Wait};
 use super::resume;
 use super::stalls::Stalls;
-use crate::compat::old_names;
 use crate::config::{Config, Vip};
 use crate::daemon::core::executor::{Executor, Work};
 use crate::daemon::error::DaemonError;
@@ -247,13 +246,13 @@ fn start_transport(
         quic::Event::Stream { from, bytes, .. } if bytes.first() == Some(&codec::VERSION) => {
             core.send_from_network(message(from, bytes.into()));
         }
-        quic::Event::Stream { bytes, .. } if bytes.first() == Some(&old_names::TRACKED_CONNECTIONS) => {}
         // Gossip messages begin with another byte than the protocol version.
         quic::Event::Stream { from, addr, bytes } => {
             background.send_from_network(ToBackground::Stream { from, addr, bytes })
         }
         quic::Event::Stranger { bytes } => background.send_from_network(ToBackground::Stranger(bytes)),
         quic::Event::Join(connection) => background.send_from_network(ToBackground::Join(connection)),
+        quic::Event::TooOld(nodes) => core.send(ToCore::Input(Input::TooOld(nodes))),
         quic::Event::Clone { addr } => core.send_from_network(ToCore::Input(Input::Clone(addr.to_string()))),
     };
     Ok(Transport::start(settings, Arc::new(events))?)

@@ -13,7 +13,7 @@ use crate::io::cluster::unreadable::{Part, Unreadable};
 use crate::io::sys::clock;
 use crate::io::{hooks, locked};
 use crate::release::VERSION;
-use haclusterd_proto::control::{Event, Snapshot};
+use haclusterd_proto::control::{Event, Mode, Snapshot};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::summary::Summary;
 use std::collections::VecDeque;
@@ -149,8 +149,16 @@ impl Status {
             member.level = if member.is_self { Some(level::own()) } else { self.node.transport.level(node) };
             member.unreadable = member.level.is_some() && self.unreadable.of(node).is_some();
         }
+        let too_old = self.node.transport.too_old();
         for member in &document.members {
             let (node, name) = (member.node(), &member.name);
+            if too_old.contains(&node) {
+                let cluster = &snapshot.cluster;
+                let is_pair = cluster.mode == Mode::TwoNode
+                    && cluster.voters.contains(name)
+                    && cluster.voters.contains(&self.node.name);
+                problems.push(ProblemKind::TooOld { node: name, is_pair }.into());
+            }
             let Some(level) = self.node.transport.level(node) else { continue };
             if level < need.level {
                 problems.push(

@@ -6,6 +6,7 @@
 //! - `hacl-join/N`, for nodes that want to join. Each end accepts any key, and then proves that it knows the join token.
 //!
 //! N is a [`Level`]. Both ends offer all of their levels, so TLS chooses the highest one that they have in common.
+//! They also offer those below [`Level::OLDEST`], so that a node which is too old is authenticated before it is refused.
 //!
 //! Session tickets, resumption and early data are disabled, so that every connection is verified.
 
@@ -38,7 +39,7 @@ impl Protocol {
             Protocol::Cluster => "haclusterd",
             Protocol::Join => "hacl-join",
         };
-        level::own().and_lower().map(move |level| (level, format!("{name}/{level}").into_bytes()))
+        (1..=level::own().0).rev().map(move |level| (Level(level), format!("{name}/{level}").into_bytes()))
     }
 }
 
@@ -61,40 +62,30 @@ pub fn server_config(identity: &Identity) -> Result<quinn::ServerConfig, Identit
 
 /// The client configuration with which a member connects to other members.
 pub fn client_config(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
-    client(identity, AcceptedKeys::Members(identity.members.clone()), Protocol::Cluster, level::own())
+    client(identity, AcceptedKeys::Members(identity.members.clone()), Protocol::Cluster)
 }
 
 /// The client configuration of a node that wants to join.
 pub fn client_config_for_join(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
-    client_config_for_join_at(identity, level::own())
-}
-
-/// Like [`client_config_for_join`], but offers no level above `highest`.
-pub fn client_config_for_join_at(
-    identity: &Identity,
-    highest: Level,
-) -> Result<quinn::ClientConfig, IdentityError> {
-    client(identity, AcceptedKeys::Any, Protocol::Join, highest)
+    client(identity, AcceptedKeys::Any, Protocol::Join)
 }
 
 /// The client configuration with which a node asks any host whether it was removed.
 pub fn client_config_for_notice(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
-    client(identity, AcceptedKeys::Any, Protocol::Cluster, level::own())
+    client(identity, AcceptedKeys::Any, Protocol::Cluster)
 }
 
 fn client(
     identity: &Identity,
     accepted: AcceptedKeys,
     protocol: Protocol,
-    highest: Level,
 ) -> Result<quinn::ClientConfig, IdentityError> {
     let builder = rustls::ClientConfig::builder_with_provider(provider());
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(IdentityError::ours)?;
     let key = identity.keys.clone();
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(accepted));
     let mut config = builder.with_client_cert_resolver(key);
-    config.alpn_protocols =
-        protocol.names().filter(|(level, _)| *level <= highest).map(|(_, name)| name).collect();
+    config.alpn_protocols = protocol.names().map(|(_, name)| name).collect();
     config.resumption = rustls::client::Resumption::disabled();
     config.enable_early_data = false;
     let quic = QuicClientConfig::try_from(config).map_err(IdentityError::ours)?;
@@ -107,10 +98,10 @@ pub fn protocol_of(connection: &quinn::Connection) -> Option<Protocol> {
     negotiated(connection).map(|(protocol, _)| protocol)
 }
 
-/// The highest level that both ends of a connection have.
+/// The highest level that both ends of a connection have, or 0 if they have none.
 #[must_use]
 pub fn level_of(connection: &quinn::Connection) -> Level {
-    negotiated(connection).map_or(Level::FIRST, |(_, level)| level)
+    negotiated(connection).map_or(Level(0), |(_, level)| level)
 }
 
 fn negotiated(connection: &quinn::Connection) -> Option<(Protocol, Level)> {

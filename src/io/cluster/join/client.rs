@@ -75,6 +75,8 @@ pub enum JoinError {
         "{peer} does not support this join protocol ({what}): check that haclusterd runs there, in the same version"
     )]
     NotHaclusterd { peer: SocketAddr, what: String },
+    #[error("the release of {peer} is too old: upgrade all nodes of its cluster to 0.6.0 first")]
+    TooOld { peer: SocketAddr },
     #[error("too many nodes are joining at {peer}: try again in a few seconds")]
     Busy { peer: SocketAddr },
     #[error("the cluster has refused the join: {0}")]
@@ -112,7 +114,7 @@ impl JoinError {
             | JoinError::NoCluster { .. }
             | JoinError::NoPath { .. } => 10,
             JoinError::WrongCluster { .. } => 11,
-            JoinError::NotHaclusterd { .. } => 13,
+            JoinError::NotHaclusterd { .. } | JoinError::TooOld { .. } => 13,
             JoinError::Busy { .. } => 14,
             JoinError::Lost { .. } | JoinError::BadAnswer { .. } => 15,
             JoinError::Identity(_) | JoinError::NotStored(_) => 16,
@@ -265,6 +267,10 @@ async fn exchange(
     node: &NodeRequest,
 ) -> Result<Welcome, JoinError> {
     let peer = connection.remote_address();
+    if level_of(connection) < Level::OLDEST {
+        return Err(JoinError::TooOld { peer });
+    }
+
     let request = JoinRequest {
         version: crate::release::VERSION.into(),
         name: node.name.clone(),
@@ -277,9 +283,7 @@ async fn exchange(
     let request = request.proven(&key, &exporter);
     let mut bytes =
         codec::encode(&request, MAX_REQUEST).map_err(|error| IdentityError::Ours(error.to_string()))?;
-    if level_of(connection) >= Level::UNATTENDED {
-        bytes.extend(mask_secret(token.secret, &key, &exporter));
-    }
+    bytes.extend(mask_secret(token.secret, &key, &exporter));
 
     let reply = codec::decode(&ask(connection, &bytes).await?);
     match reply.map_err(|error| JoinError::BadAnswer { peer, what: error.to_string() })? {

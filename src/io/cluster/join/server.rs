@@ -101,14 +101,17 @@ impl JoinServer {
     }
 
     async fn reply(&self, connection: &quinn::Connection, bytes: Vec<u8>) -> JoinReply {
-        let with_secret = bytes
-            .split_last_chunk()
-            .and_then(|(rest, secret)| Some((codec::decode(rest).ok()?, Some(*secret))));
-        let (request, secret) =
-            match with_secret.map_or_else(|| codec::decode(&bytes).map(|it| (it, None)), Ok) {
-                Ok(request) => request,
-                Err(error) => return JoinReply::Refused(JoinRefusal::BadRequest(error.to_string())),
-            };
+        let refuse = |what: String| JoinReply::Refused(JoinRefusal::BadRequest(what));
+        if tls::level_of(connection) < Level::OLDEST {
+            return refuse("the release of the new node is too old: upgrade it to 0.6.0 or later".into());
+        }
+        let Some((request, &secret)) = bytes.split_last_chunk() else {
+            return refuse("it is too short".into());
+        };
+        let request = match codec::decode(request) {
+            Ok(request) => request,
+            Err(error) => return refuse(error.to_string()),
+        };
         let answer = self.answer(connection, &request, secret).await;
         log(&request, connection.remote_address(), &answer);
         answer.unwrap_or_else(JoinReply::Refused)
@@ -119,7 +122,7 @@ impl JoinServer {
         &self,
         connection: &quinn::Connection,
         request: &JoinRequest,
-        masked: Option<[u8; 16]>,
+        masked: [u8; 16],
     ) -> Result<JoinReply, JoinRefusal> {
         let exporter = exporter(connection);
         let key = (self.key)(request.token).ok_or(JoinRefusal::UnknownToken)?;
@@ -128,7 +131,6 @@ impl JoinServer {
         }
         let bad_request = |what: String| JoinRefusal::BadRequest(what);
         // The key is in the cluster document, so backups and removed hosts have it too.
-        let masked = masked.ok_or_else(|| bad_request("a join needs haclusterd 0.3.0 or later".into()))?;
         let token = Token { id: request.token, secret: mask_secret(masked, &key, &exporter) };
         if token.key() != key {
             return Err(JoinRefusal::BadProof);

@@ -42,7 +42,7 @@ pub(super) enum DialError {
     UnexpectedNode(NodeId),
     #[error("this node's QUIC endpoint is being restarted")]
     NoEndpoint,
-    #[error("this node refuses the connection: {0:?}")]
+    #[error("this node refuses the connection: {0}")]
     Refused(Refusal),
 }
 
@@ -73,6 +73,13 @@ pub(super) async fn keep(shared: Arc<Shared>, peer: Peer) {
                 () = &mut wait => break,
                 _ = changes.changed() => {}
             }
+        }
+
+        // The first attempt is always made, so that a node which is too old logs why it is refused.
+        if attempt > 0
+            && let Some(node) = peer.node
+        {
+            shared.too_old.wait_until_quiet(node).await;
         }
 
         let dial_if_needed = async {

@@ -4,10 +4,9 @@
 //! empty stream as soon as it has accepted the client, and the client waits for this stream.
 
 use super::links::{Origin, Refusal};
-use super::paths::{self, Addresses, Frame, NUMBER_LEN, is_same_address};
+use super::paths::{Addresses, Frame, NUMBER_LEN, is_same_address};
 use super::queue::{self, MAX_QUEUED, Outgoing};
-use super::{Event, Member, Path, STREAM_MAX, Shared, code};
-use crate::io::cluster::identity::tls;
+use super::{Event, Member, Path, STREAM_MAX, Shared, code, too_old};
 use crate::io::locked;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -38,8 +37,6 @@ pub(super) struct Link {
     pub addr: SocketAddr,
     /// The address of this node that the connection uses.
     pub path: Path,
-    /// The peer's level has addresses and numbered messages.
-    pub knows_paths: bool,
     /// The addresses that the peer has named on this connection. Empty until they arrive.
     pub addresses: Arc<OnceLock<Addresses>>,
     pub origin: Origin,
@@ -58,30 +55,27 @@ pub(super) fn start(
     let (outbox, messages) = queue::new();
     let addr = connection.remote_address();
     let origin = Origin { dialer, since: Instant::now() };
-    let knows_paths = tls::level_of(&connection) >= paths::LEVEL;
-    if path == Path::Second && !knows_paths {
-        // The peer would take the two addresses for two hosts, and send each command to both.
-        connection.close(code::UNEXPECTED_NODE, b"this release cannot use a second address");
-        return Err(Refusal::FirstLevel);
-    }
-    if knows_paths {
-        let own = Addresses { first: shared.config.bind, second: shared.config.second_bind };
-        outbox.send(own.encode());
-    }
-    let addresses = if knows_paths { addresses } else { Some(Addresses { first: addr, second: None }) };
+    outbox.send(Addresses { first: shared.config.bind, second: shared.config.second_bind }.encode());
     let addresses = Arc::new(addresses.map_or_else(OnceLock::new, OnceLock::from));
-    let link = Link { connection, node, role, addr, path, knows_paths, addresses, origin, outbox };
+    let link = Link { connection, node, role, addr, path, addresses, origin, outbox };
     match shared.links.insert(shared, &link) {
-        Ok(()) => drop(shared.runtime.spawn(run(shared.clone(), link, messages))),
+        Ok(()) => {
+            too_old::forget(shared, node);
+            shared.runtime.spawn(run(shared.clone(), link, messages));
+        }
+        Err(Refusal::TooOld) => {
+            too_old::refuse(shared, &link);
+            return Err(Refusal::TooOld);
+        }
         Err(Refusal::Forbidden) => {
             shared.tally.forbidden.add();
             shared.runtime.spawn(notify_and_close(shared.clone(), link));
             return Err(Refusal::Forbidden);
         }
-        Err(refusal) => {
+        Err(Refusal::Full) => {
             shared.tally.refused.add();
             link.connection.close(code::FULL, b"too many connections");
-            return Err(refusal);
+            return Err(Refusal::Full);
         }
     }
     Ok(())

@@ -17,7 +17,8 @@
 use super::link::Link;
 use super::paths::{Frame, NUMBER_LEN, Numbers, Silence, is_same_address};
 use super::{Event, Path, Shared, code, locked};
-use haclusterd_proto::NodeId;
+use crate::io::cluster::identity::tls;
+use haclusterd_proto::{Level, NodeId};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Mutex;
@@ -56,12 +57,14 @@ struct Table {
 }
 
 /// Why a connection was not accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Refusal {
+    #[error("that node was removed from the cluster")]
     Forbidden,
+    #[error("there are too many connections")]
     Full,
-    /// A node of the first level has connected to the second address.
-    FirstLevel,
+    #[error("the release of that node is older than 0.6.0")]
+    TooOld,
 }
 
 /// Decides which of a node's connections is written to.
@@ -108,7 +111,7 @@ impl Links {
     /// Notes a datagram or a stream that has arrived. Returns the offset at which its message for the daemon begins.
     /// `None`: it has none, or another path has delivered it.
     pub fn receive(&self, link: &Link, bytes: &[u8]) -> Option<usize> {
-        let frame = if link.knows_paths { Frame::of(bytes) } else { Frame::Plain };
+        let frame = Frame::of(bytes);
         let mut table = locked(&self.table);
         table.silence.entry(link.node).or_default().arrived(link.path, Instant::now());
         match frame {
@@ -228,6 +231,10 @@ impl Table {
     fn insert(&mut self, link: &Link) -> Result<bool, Refusal> {
         if self.forbidden.contains(&link.node) {
             return Err(Refusal::Forbidden);
+        }
+        // Only now, because a removed node of any release must learn of its removal.
+        if tls::level_of(&link.connection) < Level::OLDEST {
+            return Err(Refusal::TooOld);
         }
         let has_path = |other: &Link| other.path == link.path;
         if self.nodes.values().flatten().filter(|other| has_path(other)).count() >= MAX_CONNECTIONS {

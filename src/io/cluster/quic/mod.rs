@@ -11,6 +11,7 @@
 //! * `paths`: what nodes with two addresses need.
 //! * `link`: reads, writes and closes one connection.
 //! * `dial`: one task for each peer, which keeps it connected.
+//! * `too_old`: refuses members of old releases, and knows which of them run.
 //! * `first_packets`: limits the packets that begin connections.
 //! * `accept`: accepts connections, and replaces a failed endpoint.
 //! * `config`: quinn's parameters.
@@ -27,6 +28,7 @@ mod queue;
 mod socket;
 mod tally;
 mod timer_slack;
+mod too_old;
 mod turns;
 
 use super::identity::{Identity, IdentityError, tls};
@@ -34,7 +36,7 @@ use crate::io::locked;
 use crate::io::sys::connection_limit::ConnectionLimit;
 use bytes::Bytes;
 use haclusterd_proto::{Level, NodeId, Role};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,6 +69,7 @@ mod code {
     pub const SUPERSEDED: VarInt = VarInt::from_u32(5);
     pub const UNEXPECTED_NODE: VarInt = VarInt::from_u32(6);
     pub const TOO_SLOW: VarInt = VarInt::from_u32(7);
+    pub const TOO_OLD: VarInt = VarInt::from_u32(9);
 
     /// Returns true if the other side closed the connection because this node was removed from the cluster.
     pub fn is_expulsion(error: &ConnectionError) -> bool {
@@ -179,6 +182,8 @@ pub enum Event {
     Join(quinn::Connection),
     /// Another host uses this node's key, so two hosts claim to be the same node.
     Clone { addr: SocketAddr },
+    /// The result of [`Transport::too_old`] has changed to this.
+    TooOld(BTreeSet<NodeId>),
 }
 
 /// Why the transport could not start.
@@ -215,6 +220,7 @@ struct Shared {
     joins: Arc<Semaphore>,
     notices: Semaphore,
     turns: turns::Turns,
+    too_old: too_old::TooOld,
     notice_for: std::sync::OnceLock<Box<NoticeFor>>,
     /// Sent to nodes that are not known as members when they connect.
     question: Mutex<Bytes>,
@@ -244,6 +250,7 @@ impl Transport {
             handshakes: ConnectionLimit::new(accept::MAX_HANDSHAKES),
             joins: Arc::new(Semaphore::new(accept::MAX_JOINS)),
             turns: turns::Turns::new(),
+            too_old: too_old::TooOld::default(),
             notices: Semaphore::new(link::MAX_NOTICES),
             notice_for: Default::default(),
             question: Mutex::default(),
@@ -337,8 +344,8 @@ impl Transport {
         for link in links {
             // The largest datagrams have no room for a number. The engine tolerates that they arrive twice.
             let fits = |numbered: &&Bytes| link.connection.max_datagram_size() >= Some(numbered.len());
-            let datagram = if link.knows_paths { numbered.as_ref().filter(fits) } else { None };
-            sent |= match link.connection.send_datagram(datagram.unwrap_or(&bytes).clone()) {
+            let datagram = numbered.as_ref().filter(fits).unwrap_or(&bytes);
+            sent |= match link.connection.send_datagram(datagram.clone()) {
                 Ok(()) => true,
                 Err(TooLarge) => tally.oversize.add(),
                 Err(ConnectionLost(_) | Disabled | UnsupportedByPeer) => tally.datagrams_dropped.add(),
@@ -380,12 +387,9 @@ impl Transport {
             return tally.oversize.add();
         }
         let numbered = self.0.links.numbered(links, bytes);
+        let message = numbered.as_deref().unwrap_or(bytes);
         let mut sent = false;
         for link in links {
-            let message = match &numbered {
-                Some(numbered) if link.knows_paths => numbered,
-                _ => bytes,
-            };
             sent |= send(&link.outbox, message.to_vec());
         }
         sent || tally.streams_dropped.add()
@@ -395,6 +399,12 @@ impl Transport {
     #[must_use]
     pub fn level(&self, node: NodeId) -> Option<Level> {
         self.0.links.to_node(node).map(|link| tls::level_of(&link.connection))
+    }
+
+    /// The members that run, but are refused because their level is below [`Level::OLDEST`].
+    #[must_use]
+    pub fn too_old(&self) -> BTreeSet<NodeId> {
+        self.0.too_old.nodes()
     }
 
     /// The second address that each node has named last. `None`: it has none. Only has nodes that have connected since

@@ -1,17 +1,15 @@
 //! Two paths between two nodes: one between their first addresses, and one between their second addresses.
 //!
 //! Each message is sent on all paths, so the loss of one delays nothing. The copies have the same number, and the
-//! receiver passes on the first one. Nodes of the first level know none of this: they get no [`Frame`] but `Plain`.
+//! receiver passes on the first one.
 
 use crate::io::cluster::identity::random;
-use haclusterd_proto::{Level, codec};
+use haclusterd_proto::codec;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// The level from which nodes can have two paths.
-pub(super) const LEVEL: Level = Level(2);
 /// First bytes of the frames. No message of the daemon begins with them.
 const ADDRESSES: u8 = 0xf0;
 const NUMBERED: u8 = 0xf1;

@@ -3,6 +3,7 @@
 
 mod process;
 mod rig;
+mod too_old;
 
 use super::*;
 use rig::{Ca, JOIN_ALPN, MEMBER_ALPN, at, pair, wait_until};

@@ -14,8 +14,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 pub const NAME: &str = crate::io::cluster::identity::tls::SERVER_NAME;
-pub const JOIN_ALPN: &[u8] = b"hacl-join/1";
-pub const MEMBER_ALPN: &[u8] = b"haclusterd/1";
+pub const JOIN_ALPN: &[u8] = b"hacl-join/5";
+pub const MEMBER_ALPN: &[u8] = b"haclusterd/5";
+pub const OLD_JOIN_ALPN: &[u8] = b"hacl-join/4";
+pub const OLD_MEMBER_ALPN: &[u8] = b"haclusterd/4";
 /// The dial key of every node.
 pub const DIAL_KEY: [u8; 16] = [5; 16];
 
@@ -74,7 +76,7 @@ impl Credentials {
             second_bind: None,
             dscp: 0,
             me: self.id,
-            server: self.server(),
+            server: self.server(MEMBER_ALPN),
             client: self.client(MEMBER_ALPN, true),
 
             identify: identify(),
@@ -84,6 +86,11 @@ impl Credentials {
         let transport = Transport::start(settings, events)?;
         let addr = transport.0.config.bind;
         Ok(Node { transport, id: self.id, addr, received })
+    }
+
+    /// An endpoint with quinn alone, which only has the level of [`OLD_MEMBER_ALPN`].
+    pub fn old_endpoint(&self) -> quinn::Endpoint {
+        quinn::Endpoint::server(self.server(OLD_MEMBER_ALPN), ([127, 0, 0, 1], 0).into()).unwrap()
     }
 
     /// Trusts this CA, but presents the certificate of another node.
@@ -101,7 +108,7 @@ impl Credentials {
         (vec![self.cert.clone().into()], PrivateKeyDer::try_from(self.key.clone()).unwrap())
     }
 
-    fn server(&self) -> quinn::ServerConfig {
+    fn server(&self, alpn: &[u8]) -> quinn::ServerConfig {
         let provider = crate::io::crypto_provider();
         let clients = WebPkiClientVerifier::builder_with_provider(self.roots(), provider.clone());
         let builder = rustls::ServerConfig::builder_with_provider(provider);
@@ -112,7 +119,7 @@ impl Credentials {
             .with_client_cert_verifier(clients.allow_unauthenticated().build().unwrap())
             .with_single_cert(chain, key)
             .unwrap();
-        tls.alpn_protocols = vec![MEMBER_ALPN.to_vec(), JOIN_ALPN.to_vec()];
+        tls.alpn_protocols = [alpn, OLD_MEMBER_ALPN, JOIN_ALPN, OLD_JOIN_ALPN].map(<[u8]>::to_vec).into();
         quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()))
     }
 
@@ -129,6 +136,9 @@ impl Credentials {
             builder.with_no_client_auth()
         };
         tls.alpn_protocols = vec![alpn.to_vec()];
+        if alpn == MEMBER_ALPN {
+            tls.alpn_protocols.push(OLD_MEMBER_ALPN.to_vec());
+        }
         quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()))
     }
 
