@@ -18,7 +18,6 @@
 
 use crate::cloud::CloudReport;
 use crate::findings::Findings;
-use crate::level::Level;
 use crate::reach::Reach;
 use crate::readiness::Readiness;
 use crate::service::Protocol;
@@ -79,23 +78,6 @@ pub enum Message {
     Kept(Vec<(VipId, u32)>),
     /// This address of the receiver has not answered the sender's last port test, but another host on that network has.
     Unanswered(IpAddr),
-}
-
-impl Message {
-    /// The lowest level that has this message. Nodes of a lower one must not be sent it.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => Level::RELAYS,
-            Message::Findings(_) => Level::DEGREES,
-            Message::Reach(_) | Message::Release(_) => Level::TRUTH,
-            Message::Readiness(_) => Level::FORECASTS,
-            Message::Overrule(..) => Level::OVERRULING,
-            Message::Kept(_) => Level::RESET_DELAY,
-            Message::Unanswered(_) => Level::DEAD_PORTS,
-            _ => Level::FIRST,
-        }
-    }
 }
 
 /// Members whose adverts do not reach the sender.

@@ -23,9 +23,9 @@ use crate::io::cluster::unreadable::{Part, Unreadable};
 use crate::io::locked;
 use crate::io::sys::clock;
 use futures::future::{BoxFuture, OptionFuture};
+use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::document::{Change, Document, Member, ProvenDocument};
-use haclusterd_proto::{Level, NodeId};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::net::SocketAddr;
@@ -333,11 +333,6 @@ impl Keeper {
             self.abstaining
                 .send_if_modified(|before| std::mem::replace(before, abstained.clone()) != abstained);
         }
-    }
-
-    /// The level whose rules the cluster uses.
-    fn level(&self) -> Level {
-        releases::need(&self.newest.document, &locked(&self.shared_files)).level
     }
 
     async fn handle(&mut self, job: Job) -> Vec<Output<Document>> {

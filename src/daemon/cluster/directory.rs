@@ -238,7 +238,7 @@ impl Directory {
         self.transport.set_peers(&peers);
     }
 
-    /// A member with two addresses has two entries. The first address comes last, because 0.1.1 keeps the last entry.
+    /// A member with two addresses has two entries. The first address comes last.
     fn store(&self) {
         let mut peers = Vec::from_iter(self.rival());
         for (node, entry) in locked(&self.members).iter() {

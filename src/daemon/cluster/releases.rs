@@ -50,7 +50,7 @@ pub(in crate::daemon) fn check_document(
     check_change((&need(present, of_files), &level::of_document(next)), next, me, transport)
 }
 
-/// For example `cluster.zones needs level 3, as in haclusterd 0.3.0,`.
+/// For example `cluster.zones needs level 7, as in haclusterd 0.8.0,`.
 pub(in crate::daemon) fn describe(need: &Need) -> String {
     format!("{} needs level {}, as in haclusterd {VERSION},", need.feature, need.level)
 }

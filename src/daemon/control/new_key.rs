@@ -4,15 +4,13 @@
 //! 2. Once the document has it, the node uses it, deletes the old one, and opens new connections.
 //! 3. The other nodes then close the connections with the old key.
 
-use crate::config::level::Need;
-use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::CommandResult;
 use crate::daemon::handles::Handles;
 use crate::daemon::report::status::Status;
 use crate::engine::membership;
+use haclusterd_proto::NodeId;
 use haclusterd_proto::document::Document;
 use haclusterd_proto::key::PublicKey;
-use haclusterd_proto::{Level, NodeId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,9 +35,6 @@ pub(in crate::daemon) async fn rotate(node: &Handles, status: &Status) -> Comman
             cluster.voters.len()
         ));
     }
-    let present = node.document.required_level(document);
-    let next = Need { level: Level::NEW_KEYS, feature: "a new key".into() };
-    releases::check_change((&present, &next), document, me, &node.transport)?;
     let (identity, dir) = (node.identity.clone(), node.state_dir.clone());
     let key = blocking(move || identity.prepare_next_key(&dir)).await?;
     propose(node, key)

@@ -44,7 +44,7 @@ use haclusterd_proto::cluster::{Message, VoterSet};
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::problem::Problem;
-use haclusterd_proto::{Level, NodeId, Term, VipId};
+use haclusterd_proto::{NodeId, Term, VipId};
 use ipnet::IpNet;
 use socket2::Socket;
 use std::collections::{BTreeMap, BTreeSet};
@@ -498,8 +498,6 @@ impl Executor {
     fn perform_now(&mut self, action: Action) {
         let Executor { interfaces, installer, finisher, announcer, .. } = self;
         match action {
-            Action::Send { to, message }
-                if message.level() > Level::FIRST && self.transport.level(to) < Some(message.level()) => {}
             Action::Send { to, message } => {
                 let is_bulk = matches!(message, Message::Connections(_));
                 match self.lists.pack(to, message) {

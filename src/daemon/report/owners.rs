@@ -2,7 +2,7 @@
 //!
 //! A message is one QUIC stream: the byte `H`, and JSON that is compressed with zstd. A new owner sends its notes to all
 //! members. A voter sends its last changes to each node that connects or returns.
-//! Notes of outages travel in the same way, in a field that earlier releases ignore.
+//! Notes of outages travel in the same way.
 
 use crate::daemon::cluster::packed;
 use crate::daemon::handles::Handles;
@@ -10,8 +10,8 @@ use crate::io::api::history::{self, History, Note};
 use crate::io::cluster::state;
 use crate::io::locked;
 use crate::io::sys::clock;
+use haclusterd_proto::NodeId;
 use haclusterd_proto::history::OwnerChange;
-use haclusterd_proto::{Level, NodeId};
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex};
 
@@ -144,7 +144,7 @@ impl Owners {
 
     fn send_message(&self, to: NodeId, changes: Vec<OwnerChange>, outages: Vec<Note>) {
         let message = Message { unix_ms: clock::wall_ms(), changes, outages };
-        if self.node.transport.level(to) >= Some(Level::TRUTH)
+        if self.node.transport.level(to).is_some()
             && let Some(bytes) = packed::encode(OWNERS, &message, MAX_JSON)
         {
             let _ = self.node.transport.stream_to(to, bytes);

@@ -21,7 +21,7 @@ use crate::io::sys::clock;
 use haclusterd_proto::control::{Member, MemberState, NodeCommand, Snapshot};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
-use haclusterd_proto::{Level, NodeId, Role};
+use haclusterd_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -369,7 +369,7 @@ impl Reports {
         let Some(own) = reports.get(&self.node.identity.node) else { return };
 
         let mut encoded = BTreeMap::new();
-        for to in nodes.into_iter().filter(|to| self.node.transport.level(*to) >= Some(Level::ONE_PLACE)) {
+        for to in nodes.into_iter().filter(|to| self.node.transport.level(*to).is_some()) {
             let asks = may_ask && !reports.contains_key(&to);
             if let Some(bytes) = encoded.entry(asks).or_insert_with(|| Report { asks, ..own.aged() }.encode())
             {
@@ -457,13 +457,12 @@ impl Reports {
     }
 }
 
-/// The alive members that have sent a report, by name. A node that was rolled back sends none, so its last one is out of date.
+/// The alive members that have sent a report, by name. That of a node which is not connected may be out of date.
 fn of_alive_members<'a>(
     reports: &'a BTreeMap<NodeId, Report>,
     snapshot: &'a Snapshot,
 ) -> impl Iterator<Item = (&'a Member, &'a Report)> {
-    let is_alive =
-        |member: &&Member| member.state == MemberState::Alive && member.level >= Some(Level::ONE_PLACE);
+    let is_alive = |member: &&Member| member.state == MemberState::Alive && member.level.is_some();
     snapshot
         .members
         .iter()

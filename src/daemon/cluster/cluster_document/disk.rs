@@ -7,9 +7,9 @@ use crate::io::cluster::state::{self, StoredCluster};
 use crate::io::locked;
 use futures::FutureExt;
 use futures::future::ready;
+use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Step;
 use haclusterd_proto::document::Document;
-use haclusterd_proto::{Level, NodeId};
 
 /// Why another node cannot store its vote, and so does not answer. `None`: it reports no such problem, or is not connected.
 pub(super) fn problem_of(node: NodeId, unwritable: &Unwritable, transport: &Transport) -> Option<String> {
@@ -45,18 +45,10 @@ impl Keeper {
         write.map(|result| result.unwrap_or(false)).boxed()
     }
 
-    /// D5: whether this node may act by a version that others have stored, before it has stored it too. Nodes of the first level
-    /// rely on the opposite when they decide the next voter set.
+    /// D5: whether this node may act by a version that others have stored, before it has stored it too.
     pub(super) fn may_act_at_once(&self, newer: &Document) -> bool {
-        let set = &newer.voters;
-        let proposer = (set.step == Step::Prepare).then_some(&set.proposer);
-        let mut others =
-            set.voters.iter().chain(&set.confirm).chain(proposer).filter(|node| **node != self.identity.node);
-        let level = self.level();
         // This node has not voted for it, perhaps because its disk is full. Then it must not confirm what it cannot commit.
-        let is_doubtful = set.step == Step::Prepare && newer.stamp.alone;
-        !is_doubtful
-            && !self.newest.document.is_draft()
-            && others.all(|node| self.transport.level(*node).unwrap_or(level) >= Level::RECOVERIES)
+        let is_doubtful = newer.voters.step == Step::Prepare && newer.stamp.alone;
+        !is_doubtful && !self.newest.document.is_draft()
     }
 }

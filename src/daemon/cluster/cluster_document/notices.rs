@@ -1,15 +1,15 @@
 //! Which version of the cluster document a removed node is sent.
 //!
 //! A removed node must learn of its removal, and only believes a whole, signed version. But later versions have the keys of later
-//! tokens, and a member of 0.6.0 or earlier can take a key for the token. So each node keeps the version that has removed it. If this
+//! tokens, and a member of 0.6.0 can take a key for the token. So each node keeps the version that has removed it. If this
 //! node has missed that version, it sends the last one in which no key is enough to join.
 
-use crate::config::level;
+use crate::config::ParsedSettings;
 use crate::io::cluster::state::removals::Removal;
 use bytes::Bytes;
+use haclusterd_proto::NodeId;
 use haclusterd_proto::document::{Document, Member};
 use haclusterd_proto::token::NEVER;
-use haclusterd_proto::{Level, NodeId};
 
 /// Maximum number of versions that are kept, and their size together in bytes.
 const MAX_REMOVALS: usize = 32;
@@ -87,12 +87,16 @@ impl Notices {
     }
 }
 
-/// When the last token expires whose key is enough for a member of 0.6.0 or earlier. Such a member only requires the secret in a
-/// cluster that needs level 4, and for a token that never expires.
+/// When the last token expires whose key is enough for a member of 0.6.0. Such a member requires the secret in a cluster with
+/// `forget_after`, and for a token that never expires.
 fn keys_suffice_until(document: &Document) -> u64 {
+    let settings = ParsedSettings::of_text(&document.settings.text).and_then(|it| it.cluster_and_vips());
+    if settings.is_ok_and(|(cluster, _)| cluster.forget_after.is_some()) {
+        return 0;
+    }
+
     let unused = document.tokens.iter().filter(|token| token.revoked.is_none() && token.uses_left > 0);
-    let last = unused.map(|token| token.expires).filter(|expires| *expires != NEVER).max();
-    last.filter(|_| level::of_document(document).level < Level::UNATTENDED).unwrap_or(0)
+    unused.map(|token| token.expires).filter(|expires| *expires != NEVER).max().unwrap_or(0)
 }
 
 #[cfg(test)]
