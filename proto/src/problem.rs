@@ -56,7 +56,7 @@ pub struct Class {
 }
 
 impl Problem {
-    /// The code of a problem that a release without codes has reported.
+    /// The code of a problem of which only the text is known.
     pub const UNKNOWN: &str = "unknown";
 
     /// A problem of which only the text is known.

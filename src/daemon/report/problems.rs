@@ -1,6 +1,5 @@
 //! Makes one list of the problems of all nodes, and notes since when each one exists.
 
-use crate::compat::old_names;
 use haclusterd_proto::problem::{Problem, Scope};
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -52,12 +51,11 @@ impl InheritedAges {
 }
 
 /// Lists each problem once, with its greatest age. It begins with the nodes that report it, if its scope says so.
-/// `reports`: each node's name and problems, by name. `members`: the names of all nodes.
-pub(in crate::daemon) fn merge(mut reports: Vec<(&str, Vec<Problem>)>, members: &[&str]) -> Vec<Problem> {
-    old_names::recognize(reports.iter_mut().flat_map(|(_, problems)| problems), members);
+/// `reports`: each node's name and problems, by name.
+pub(in crate::daemon) fn merge(reports: &[(&str, Vec<Problem>)]) -> Vec<Problem> {
     let mut merged: Vec<(Problem, Vec<&str>)> = Vec::new();
     let mut positions = BTreeMap::new();
-    for (name, problems) in &reports {
+    for (name, problems) in reports {
         for problem in problems {
             let at = *positions.entry(problem.id()).or_insert(merged.len());
             if at == merged.len() {
@@ -71,7 +69,7 @@ pub(in crate::daemon) fn merge(mut reports: Vec<(&str, Vec<Problem>)>, members: 
         }
     }
     for (problem, names) in &mut merged {
-        if names.len() < reports.len() && old_names::scope(problem) == Scope::Reporter {
+        if names.len() < reports.len() && scope(problem) == Scope::Reporter {
             problem.text = format!("{}: {}", names.join(", "), problem.text);
         }
         if let (None, [only]) = (&problem.subject, &names[..]) {
@@ -79,6 +77,12 @@ pub(in crate::daemon) fn merge(mut reports: Vec<(&str, Vec<Problem>)>, members: 
         }
     }
     merged.into_iter().map(|(problem, _)| problem).collect()
+}
+
+/// The scope of a problem, also if only another release knows its code.
+fn scope(problem: &Problem) -> Scope {
+    let names_subject = problem.subject.is_some() && !problem.text.contains("this node");
+    problem.scope().unwrap_or(if names_subject { Scope::Subject } else { Scope::Reporter })
 }
 
 #[cfg(test)]
@@ -90,7 +94,7 @@ mod tests {
     const HOOK: ProblemKind = ProblemKind::HookFails { hook: "a", error: "refused" };
 
     fn merged([one, two, three]: [Vec<Problem>; 3]) -> Vec<Problem> {
-        merge(vec![("lb1", one), ("lb2", two), ("lb3", three)], &["lb1", "lb2", "lb3"])
+        merge(&[("lb1", one), ("lb2", two), ("lb3", three)])
     }
 
     #[test]
@@ -124,25 +128,5 @@ mod tests {
     fn wording_does_not_matter() {
         let reworded = Problem { text: "lb1 other words".into(), ..HOOK.into() };
         assert_eq!(merged([vec![HOOK.into()], vec![reworded], vec![HOOK.into()]]), [HOOK.into()]);
-    }
-
-    #[test]
-    fn problem_of_a_release_without_codes_is_listed_once() {
-        let released = |kind: ProblemKind| Problem::new(kind.text());
-        let (copied, unchecked) =
-            (ProblemKind::Copied { node: "lb3" }, ProblemKind::Unchecked { node: "lb3" });
-        let all = merged([
-            [HOOK, copied, unchecked, NO_FENCE].map(released).into(),
-            [HOOK, copied].map(released).into(),
-            vec![HOOK.into()],
-        ]);
-        let all: Vec<_> = all.iter().map(|it| (&*it.code, it.subject.as_deref(), it.text.clone())).collect();
-        let expected = [
-            ("hook_fails", None, HOOK.text()),
-            ("unknown", Some("lb3"), copied.text()),
-            ("unknown", Some("lb3"), format!("lb1: {}", unchecked.text())),
-            ("unknown", Some("lb1"), format!("lb1: {}", NO_FENCE.text())),
-        ];
-        assert_eq!(all, expected);
     }
 }

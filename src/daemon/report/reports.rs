@@ -431,8 +431,7 @@ impl Reports {
             if member.is_self { own.clone() } else { report.aged_warnings() }
         };
         let warnings: Vec<_> = all.iter().map(|one| (&*one.0.name, warnings(one))).collect();
-        let names: Vec<&str> = snapshot.members.iter().map(|member| &*member.name).collect();
-        let mut merged = problems::merge(warnings, &names);
+        let mut merged = problems::merge(&warnings);
         let lacks =
             all.iter().flat_map(|(member, report)| report.problems.iter().map(|text| (text, &*member.name)));
         merged.extend(
