@@ -10,7 +10,6 @@
 use crate::cluster::VoterSet;
 use crate::codec;
 use crate::key::PublicKey;
-use crate::level::Level;
 use crate::settings::{self, Settings};
 use crate::token::TokenRecord;
 use crate::units::{ClusterId, NodeId, Role, check_name};
@@ -159,21 +158,6 @@ impl Document {
     #[must_use]
     pub fn lacks(&self, node: NodeId) -> bool {
         self.member(node).is_none() && !self.voters.removed.contains(&node)
-    }
-
-    /// The lowest level that can express the document, apart from the text of its settings.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        if self.has_replaced_keys() {
-            return Level::NEW_KEYS;
-        }
-        if self.is_draft() || !self.has_all_keys() { Level::MIGRATION } else { Level::FIRST }
-    }
-
-    /// Returns true if a member has replaced its first key.
-    #[must_use]
-    pub fn has_replaced_keys(&self) -> bool {
-        self.members.iter().any(|member| member.key.generation() > 0)
     }
 
     /// Returns true if the key's node was removed, or has replaced the key.
@@ -642,7 +626,7 @@ impl Stamp {
         self.splits.iter().map(|split| split.after).chain([self.version])
     }
 
-    /// The order of level 1, which does not count recoveries.
+    /// The order of stamps with equally many recoveries.
     fn cmp_paths(&self, other: &Stamp) -> Ordering {
         let rest = |stamp: &Stamp| (stamp.splits.clone(), stamp.alone);
         self.path().cmp(other.path()).then_with(|| rest(self).cmp(&rest(other)))
@@ -820,7 +804,7 @@ mod tests {
         new.1.key = a.1.key.replaced_by(&new.1.key);
         assert_eq!((new.id(), new.1.key.generation()), (a.id(), 1));
         let rotated = decide(&old, &[&a, &b], |document| document.members[0] = new.1.clone());
-        assert!(rotated.document.is_sound() && rotated.document.level() == Level::NEW_KEYS);
+        assert!(rotated.document.is_sound());
         let later = decide(&rotated, &[&new, &b], |document| document.settings.version = 1);
         assert!(old.verify(later.clone()).is_ok() && rotated.verify(later).is_ok());
 
@@ -849,9 +833,7 @@ mod tests {
         let ([a, b, c], whole) = three();
         let mut first = whole.document.clone();
         first.members.pop();
-        assert!(
-            first.is_sound() && (whole.document.level(), first.level()) == (Level::FIRST, Level::MIGRATION)
-        );
+        assert!(first.is_sound() && whole.document.has_all_keys() && !first.has_all_keys());
         let old = ProvenDocument::first(first);
         let complete = |document: &mut Document| document.members.push(c.1.clone());
         assert_eq!(old.verify(decide(&old, &[&a, &c], complete)), Err(InvalidDocument::Unproven));

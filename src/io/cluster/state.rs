@@ -26,8 +26,8 @@
 //! rejoined/          the key and the document of a forgotten node that has joined again
 //! left               exists from when the node begins to leave the cluster: it must not start again
 //! ```
-//! Earlier releases must be able to read these files after a rollback. `cluster.json` and `settings.json` name their level
-//! if they need more than the first one. The other files may only get fields whose loss does no harm.
+//! The last release must be able to read these files after a rollback. `cluster.json` and `settings.json` name their level.
+//! The other files may only get fields whose loss does no harm.
 
 pub mod address;
 pub mod applied;

@@ -1,10 +1,11 @@
 //! State directories that the releases have written (`tests/released/state.sh`).
 
-use super::{VIP, status, stored, until_warning};
+use super::{VIP, status, until_warning};
 use crate::lab::{Lab, answering_host};
 use crate::nemesis::clocks;
 use crate::orders::ends;
 use crate::{in_parallel, timing};
+use haclusterd::io::cluster::state;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::PathBuf;
@@ -52,12 +53,7 @@ impl Recorded {
         serde_json::from_slice(&fs::read(self.0.join("status.json")).unwrap()).unwrap()
     }
 
-    /// Releases that show no level have the first one.
-    fn level(&self) -> u64 {
-        self.status()["cluster"]["level"].as_u64().unwrap_or(1)
-    }
-
-    /// Asserts that the host has the recorded cluster and VIPs, and that it needs no higher level.
+    /// Asserts that the host has the recorded cluster and VIPs, and that it can be rolled back to 0.6.0.
     fn assert_whole(&self, lab: &Lab, host: usize) {
         let (then, now) = (self.status(), status(lab, host));
         for field in ["id", "voters", "voters_version", "mode"] {
@@ -72,9 +68,8 @@ impl Recorded {
                 .collect()
         };
         assert_eq!(vips(&then), vips(&now));
-        assert_eq!(now["cluster"]["level"], self.level());
-        let file: Value = serde_json::from_str(&stored(lab, host, "cluster.json")).unwrap();
-        assert_eq!(file["newest"]["document"].is_object(), self.level() == 1, "{file}");
+        assert_eq!(now["cluster"]["level"], 5);
+        lab.until("the document has all keys", |lab| has_all_keys(lab, host));
     }
 
     /// Asserts that the files which only 7d0ca8e reads are unchanged, so that it can start again.
@@ -84,6 +79,12 @@ impl Recorded {
             assert_eq!(fs::read(lab.nodes[host - 1].state().join(name)).ok(), recorded, "lb{host}: {name}");
         }
     }
+}
+
+/// Whether the host has stored a decided document with the keys of all voters. That ends a migration from 7d0ca8e.
+fn has_all_keys(lab: &Lab, host: usize) -> bool {
+    let document = state::load_cluster(&lab.nodes[host - 1].state()).unwrap().newest.document;
+    !document.is_draft() && document.has_all_keys()
 }
 
 /// lb2 is a version behind. The cluster must catch up, know all that it knew, change, and fail over.
@@ -186,9 +187,8 @@ fn small_clusters_of_each_release_open_years_later() {
                 lab.until_ok(1..=hosts);
                 lab.until_owned_by(1);
                 assert_eq!(status(&lab, 1)["cluster"]["id"], recorded.status()["cluster"]["id"]);
-                lab.until("the cluster has its level", |lab| {
-                    status(lab, 1)["cluster"]["level"] == recorded.level()
-                });
+                lab.until("the document has all keys", |lab| has_all_keys(lab, 1));
+                assert_eq!(status(&lab, 1)["cluster"]["level"], 5);
             }
         }
     });
@@ -209,13 +209,13 @@ fn majority_of_7d0ca8e_serves_and_changes_before_the_others_are_upgraded() {
         lab.node(2).restart();
         lab.until_in_contact(2, 2);
         ends(&lab, 2, "vip remove db", 0, "version 3");
-        assert!(stored(&lab, 2, "cluster.json").starts_with("{\"newest\":\"this cluster needs haclusterd"));
+        assert!(!has_all_keys(&lab, 2));
         lab.node(1).start();
         lab.node(4).start();
         lab.until_ok(1..=4);
         lab.until_owned_by(1);
         assert_eq!(status(&lab, 1)["vips"].as_array().unwrap().len(), 2);
-        assert_eq!(status(&lab, 4)["cluster"]["level"], 1);
+        lab.until("lb4 has all keys", |lab| has_all_keys(lab, 4));
         lab.until("lb3 knows the tokens", |lab| lab.nodes[2].must(&["token", "list"]).contains("ready"));
         assert!(lab.nodes.iter().all(|node| !node.log().contains("a change is lost")));
     });
@@ -254,7 +254,7 @@ fn lost_nodes_of_7d0ca8e_can_be_removed_as_status_says() {
             ends(&lab, 2, &format!("remove {name}"), 0, "is removed");
         }
         lab.until_ok([2, 3]);
-        assert_eq!(status(&lab, 3)["cluster"]["level"], 1);
+        lab.until("lb3 has all keys", |lab| has_all_keys(lab, 3));
     });
 }
 
@@ -269,7 +269,7 @@ fn two_nodes_of_7d0ca8e_that_have_each_decided_alone_find_each_other() {
             lab.node(host).stop();
         }
         lab.nodes.iter_mut().for_each(|node| node.start());
-        lab.until("both have all keys", |lab| (1..=2).all(|host| status(lab, host)["cluster"]["level"] == 1));
+        lab.until("both have all keys", |lab| (1..=2).all(|host| has_all_keys(lab, host)));
         lab.until_ok([1, 2]);
         ends(&lab, 2, "vip add 10.0.0.101/24", 0, "version 1");
     });

@@ -1,11 +1,11 @@
 //! How the JSON files of the state directory name their level, and how a file that cannot be read is kept.
 //!
-//! A file of the first level has only its content. Above that, it looks like this:
+//! A file that names its level looks like this:
 //!
 //! ```text
-//! {"newest": "this cluster needs haclusterd 0.2.0, or ...", "level": 2, "content": ...}
+//! {"newest": "this cluster needs haclusterd 0.7.0 or ...", "level": 6, "content": ...}
 //! ```
-//! Release 0.1.1 knows no levels, and expects a cluster document in `newest`. So it refuses the file, and prints the sentence.
+//! A release that lacks the level refuses the file, and prints the sentence. A file without this envelope has only its content.
 
 use super::StateError;
 use crate::config::level::{self, Need};
@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 /// Maximum length of a later release's sentence in a message, in bytes.
 const MAX_SENTENCE: usize = 300;
 
-/// A file above the first level.
+/// A file that names its level.
 #[derive(Serialize, Deserialize)]
 struct Envelope<T> {
     newest: String,
@@ -32,16 +32,17 @@ struct Envelope<T> {
 /// The bytes of a file whose content has this need.
 pub(super) fn encode(content: &impl Serialize, need: &Need) -> Vec<u8> {
     let Need { level, feature } = need;
-    if *level == Level::FIRST {
-        return json(content);
-    }
-    let newest = format!(
-        "this cluster needs haclusterd {VERSION} or another release with level {level}, for {feature}"
-    );
+    let newest = if *level > Level::OLDEST {
+        format!(
+            "this cluster needs haclusterd {VERSION} or another release with level {level}, for {feature}"
+        )
+    } else {
+        "this cluster needs haclusterd 0.6.0 or later".to_owned()
+    };
     json(&Envelope { newest, level: *level, content })
 }
 
-/// The bytes of a file of the first level.
+/// The bytes of a file without an envelope.
 pub(super) fn json(content: &impl Serialize) -> Vec<u8> {
     // Only fails for maps whose keys are not strings, and there are none.
     serde_json::to_vec(content).unwrap_or_default()
