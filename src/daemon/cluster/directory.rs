@@ -7,7 +7,6 @@ use crate::io::cluster::state;
 use crate::io::locked;
 use crate::io::sys::local;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::compat::Release;
 use haclusterd_proto::member::MemberRecord;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -37,7 +36,6 @@ pub(in crate::daemon) struct Directory {
     left: Mutex<BTreeSet<NodeId>>,
     /// The numbers of each node's last two starts that this node has heard of, the latest one first.
     generations: Mutex<BTreeMap<NodeId, (u64, u64)>>,
-    releases: Mutex<BTreeMap<NodeId, Release>>,
     /// This node is leaving the cluster for good.
     pub leaving: Arc<AtomicBool>,
     /// This node was removed from the cluster, so the other nodes refuse its connections.
@@ -81,7 +79,6 @@ impl Directory {
             file: Arc::default(),
             left: Mutex::default(),
             generations: Mutex::default(),
-            releases: Mutex::default(),
             leaving: Arc::default(),
             removed: AtomicBool::new(false),
         }
@@ -166,14 +163,6 @@ impl Directory {
         starts.into_iter().any(|start| start > last && start != generation)
     }
 
-    /// The earliest release among the members whose records have arrived.
-    pub(in crate::daemon) fn common_release(&self) -> Release {
-        let members = locked(&self.members);
-        let mut releases = locked(&self.releases);
-        releases.retain(|node, _| members.contains_key(node));
-        releases.values().copied().fold(Release::THIS, Release::min)
-    }
-
     /// Updates the author's address from its verified record. If the author has left, its entry is removed.
     pub(in crate::daemon) fn update(&self, record: &MemberRecord) {
         let mut generations = locked(&self.generations);
@@ -183,7 +172,6 @@ impl Directory {
         }
         drop(generations);
         let mut members = locked(&self.members);
-        locked(&self.releases).insert(record.node, record.release());
         let old = members.get(&record.node).map(|entry| (entry.addr, entry.dial_key));
         if record.leaving {
             members.remove(&record.node);
