@@ -6,7 +6,6 @@
 //! `docs/development/architecture.md` explains the parts and their layers, and `docs/development/protocol.md` why a VIP never has two owners.
 
 pub mod cli;
-mod compat;
 pub mod config;
 pub mod daemon;
 pub mod io;

@@ -373,7 +373,7 @@ pub struct VoterSet {
     pub confirm: Vec<NodeId>,
     /// Voters that an operator made witnesses: they own no VIP, whatever their role was when they joined.
     pub witnesses: Vec<NodeId>,
-    /// An operator has given or taken a vote. Version 0.1.0 then adds no voter automatically.
+    /// An operator has given or taken a vote. Release 0.6.0 reads this, and it is stored.
     pub chosen: bool,
     /// Two voters need a majority, which is both: neither owns a VIP without the other.
     pub strict: bool,
@@ -407,7 +407,7 @@ pub enum Step {
 impl Advert {
     /// Seconds between two adverts of a spare member to the voters.
     pub const SPARE_PAUSE_S: u8 = 2;
-    /// The value of `pause_s` while the sender's daemon stops. For version 0.1.0, it means one second.
+    /// The value of `pause_s` while the sender's daemon stops.
     pub const STOPPING: u8 = 0;
 
     /// Whether this advert to a voter comes from a spare member: one that requests no VIP, and sends adverts rarely.

@@ -328,7 +328,7 @@ impl Change {
     const SETTINGS: u64 = 0x73_65_74;
 
     /// The ID for an operator's change of the cluster settings. The format has no field for the kind of a
-    /// change, so the ID has a mark. For 0.1.1, it is a random number like any other.
+    /// change, so the ID has a mark.
     #[must_use]
     pub fn settings_id(random: u64) -> u64 {
         Change::SETTINGS << 40 | random >> 24

@@ -8,7 +8,6 @@ pub mod checksum;
 pub mod cloud;
 pub mod cluster;
 pub mod codec;
-pub mod compat;
 pub mod control;
 pub mod document;
 pub mod ethernet;

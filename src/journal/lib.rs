@@ -18,7 +18,7 @@
 
 #![warn(missing_docs)]
 
-mod compat;
+mod old_builds;
 mod recorder;
 mod records;
 mod replay;

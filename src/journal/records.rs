@@ -76,7 +76,7 @@ impl Journal {
             serde_json::from_slice(first).map_err(|error| not_a_journal(error.to_string()))?;
         let Format { schema, version, exact_version } =
             Format::deserialize(&header).map_err(|error| not_a_journal(error.to_string()))?;
-        let build = if exact_version { version } else { crate::compat::build_by_schema(version, schema) };
+        let build = if exact_version { version } else { crate::old_builds::build_by_schema(version, schema) };
         Ok(Journal { path: path.into(), bytes: bytes.into(), schema, build, header })
     }
 

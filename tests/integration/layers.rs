@@ -2,7 +2,7 @@
 //!
 //! - A file only imports from its own layer and the layers below it.
 //! - The folders of `src/io`, `src/cli`, the daemon and the engine, and the files of the daemon, import each other without circles.
-//! - Each file of `src/compat` is either above `config` and `io`, or below both.
+//! - The parts of `src/config` only import from those before them.
 //! - The engine uses no clock, socket, file or randomness.
 //! - Some crates, and the start of programs, are limited to one place.
 //! - The rules that `make mutants` breaks are in the engine.
@@ -11,18 +11,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layer of each source file. The first matching prefix counts.
-const LAYERS: [(&str, u8); 14] = [
+const LAYERS: [(&str, u8); 12] = [
     ("src/build.rs", 5),
     ("src/release.rs", 0),
     ("src/main.rs", 5),
     ("src/lib.rs", 5),
     ("src/cli", 5),
     ("src/daemon", 4),
-    ("src/io/old_paths.rs", 5),
     ("src/io", 3),
     ("src/config", 3),
     ("src/test_build.rs", 3),
-    ("src/compat", 3),
     ("src/journal", 3),
     ("src/keepalived-conf", 0),
     ("src/engine", 2),
@@ -32,8 +30,8 @@ const LAYERS: [(&str, u8); 14] = [
 const IO_FOLDERS: [&str; 11] =
     ["sys", "api", "cluster", "checks", "hooks", "cloud", "fence", "vrrp", "host", "finishing", "balance"];
 
-/// The modules of `src/compat` that are above `config` and `io`. The others are below both.
-const UPPER_COMPAT: [&str; 2] = ["old_checks", "old_settings"];
+/// The folders of `src/config` that are above its types. Each only imports from those before it.
+const CONFIG_FOLDERS: [&str; 3] = ["parse", "settings", "keepalived"];
 
 /// The subjects of `src/cli` and `src/daemon`. Each folder only imports from those before it, and from the shared
 /// files beside them.
@@ -158,10 +156,7 @@ fn io_folders_do_not_import_each_other_in_circles() {
     let rank = |folder: &str| IO_FOLDERS.iter().position(|other| *other == folder);
     for (name, text) in read_sources("src/io") {
         let Some((folder, _)) = name["src/io/".len()..].split_once('/') else {
-            assert!(
-                ["src/io/mod.rs", "src/io/old_paths.rs"].contains(&name.as_str()),
-                "{name} is in no folder"
-            );
+            assert_eq!(name, "src/io/mod.rs", "it is in no folder");
             continue;
         };
         assert!(rank(folder).is_some(), "{folder} is missing from IO_FOLDERS");
@@ -191,45 +186,36 @@ fn subjects_do_not_import_each_other_in_circles() {
     }
 }
 
+/// `mod.rs` re-exports items, so a name counts for the folder that it comes from.
 #[test]
-fn compat_files_are_above_or_below_config_and_io() {
-    for (name, text) in ["src/compat", "src/config", "src/io"].into_iter().flat_map(read_sources) {
-        if UPPER_COMPAT.iter().any(|module| name == format!("src/compat/{module}.rs")) {
+fn config_folders_only_import_from_those_before_them() {
+    let sources = read_sources("src/config");
+    let (_, exports) = sources.iter().find(|(name, _)| name == "src/config/mod.rs").unwrap();
+    let rank_of_import = |import: &str| {
+        CONFIG_FOLDERS.iter().position(|folder| {
+            let mut lines = exports.split(';').filter(|line| line.contains(&format!("use {folder}::")));
+            let is_named = |line: &str| line.split([' ', '{', '}', ',', ':']).any(|word| word == import);
+            import == *folder || lines.any(is_named)
+        })
+    };
+    assert_eq!((rank_of_import("ParsedSettings"), rank_of_import("Vip")), (Some(1), None));
+
+    for (name, text) in &sources {
+        if name == "src/config/mod.rs" || name.contains("tests") {
             continue;
         }
 
-        let mut forbidden = UPPER_COMPAT.to_vec();
-        if name.starts_with("src/compat/") {
-            forbidden.extend(["config", "io"]);
-        }
-
-        // Not `code`: some files declare their tests before their imports.
-        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        for prefix in ["crate::", "super::", "compat::"] {
-            for other in names_after(text, prefix) {
-                assert!(!forbidden.contains(&other), "{name} imports {other}, which is above it");
+        let own = CONFIG_FOLDERS.iter().position(|folder| name.starts_with(&format!("src/config/{folder}/")));
+        let lines: Vec<&str> =
+            code(text).lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        let text = lines.join("\n");
+        let depth = name.trim_end_matches("/mod.rs").matches('/').count() - 1;
+        for prefix in ["crate::config::".to_owned(), "super::".repeat(depth)] {
+            for other in names_after(&text, &prefix).into_iter().filter(|other| !other.is_empty()) {
+                assert!(rank_of_import(other) <= own, "{name} imports {other}");
             }
         }
-    }
-}
-
-/// An old path would hide an import from the test of `IO_FOLDERS`.
-#[test]
-fn old_paths_of_io_are_only_for_other_crates() {
-    let sources = read_sources("src");
-    let (_, old_paths) = sources.iter().find(|(name, _)| name == "src/io/old_paths.rs").unwrap();
-    let mut old = vec!["fence_thread", "executor"];
-    for folder in IO_FOLDERS {
-        old.extend(names_after(old_paths, &format!("pub use crate::io::{folder}::")));
-    }
-    old.retain(|name| !name.is_empty());
-    assert!(old.contains(&"netlink"), "{old:?}");
-    for (name, text) in &sources {
-        for prefix in ["crate::io::", "crate::io::fence::"] {
-            let used =
-                names_after(text, prefix).into_iter().find(|used| old.contains(used) && *used != "thread");
-            assert_eq!(used, None, "{name} uses an old path after {prefix}");
-        }
+        assert!(!text.contains("crate::io"), "{name} imports io");
     }
 }
 
@@ -283,16 +269,16 @@ fn engine_does_no_io() {
     }
 }
 
-/// A reader knows a release by its version, and code asks `compat` what that release can do.
+/// A reader knows a release by its version, and code asks for the level of a peer.
 #[test]
-fn only_compat_knows_commits_and_compares_versions() {
+fn source_names_no_commits_and_compares_no_versions() {
     let releases = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released")).unwrap();
     let directories = releases.map(Result::unwrap).filter(|entry| entry.path().is_dir());
     let commits: Vec<String> = directories.map(|entry| entry.file_name().into_string().unwrap()).collect();
     assert!(commits.len() >= 5, "{commits:?}");
 
     for (name, text) in read_sources("src").into_iter().chain(read_sources("proto/src")) {
-        for line in text.lines().filter(|_| !name.contains("/compat")) {
+        for line in text.lines().filter(|_| name != "src/journal/old_builds.rs") {
             let comment = line.split_once("//").map_or("", |(_, comment)| comment);
             assert!(!commits.iter().any(|commit| comment.contains(commit)), "{name}: {line}");
             assert!(!line.contains("starts_with(\"0."), "{name}: {line}");

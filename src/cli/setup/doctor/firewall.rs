@@ -71,7 +71,7 @@ fn commands(chains: &[Chain], socket: SocketAddr) -> Vec<String> {
     all
 }
 
-/// Tables of the family netdev name interfaces, and nft cannot read the fence of 0.1.1 at all.
+/// A saved fence can fail the whole ruleset at boot, because tables of the family netdev name interfaces.
 pub(super) fn saved_fence() -> Option<String> {
     let has_fence = |file: &&str| {
         let text = fs::read_to_string(file).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The journals of earlier releases.
+//! Names the build that wrote a journal whose version does not.
 
 /// Up to a03b87d, all builds had the version 0.1.0. Only the schema tells them apart.
 pub(crate) fn build_by_schema(version: String, schema: u32) -> String {
