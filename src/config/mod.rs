@@ -55,7 +55,3 @@ pub use settings::parsed::ParsedSettings;
 pub use settings::write::{SETTINGS_HEADER, vip_section};
 pub use vip::{Address, Vip, is_link_local};
 pub use vrrp::{Hmac, VirtualMac, Vrrp};
-
-// Old paths. Nothing in this folder uses them.
-pub use parse::url::check_url as url;
-pub use settings::{edit, level, settle, show};

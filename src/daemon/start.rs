@@ -4,7 +4,7 @@ use super::core::engine_config::engine_config;
 use super::error::DaemonError;
 use super::options::Options;
 use super::settings::{Checker, Edited, Reader, SettingsChange, Trial};
-use crate::config::edit::Shared;
+use crate::config::settings::edit::Shared;
 use crate::config::{self, Config, ConfigError, Node, Source};
 use crate::engine::restart::SavedState;
 use crate::engine::{self, terms};

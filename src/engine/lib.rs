@@ -56,11 +56,10 @@ pub use document::{consensus, founding, membership};
 pub use election::{candidacy, lease, owner, peers, terms, voter, voters};
 pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
 pub use node::{health, hold_down, pool};
-pub use reach as observers;
 pub use text::reason;
 pub use time::SELF_LEASE;
 pub use vip::{address_probe, cloud_calls};
-pub use vrrp::{receive as vrrp_receive, routers};
+pub use vrrp::routers;
 
 use adverts::pace::Pacing;
 use election::Election;

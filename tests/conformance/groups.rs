@@ -3,8 +3,8 @@
 use haclusterd_engine::hooks::StateChange;
 use haclusterd_engine::routers::RouterConfig;
 use haclusterd_engine::time::{Instant, Timers};
+use haclusterd_engine::vrrp::receive::ReceivedAdvert;
 use haclusterd_engine::vrrp::{Settings, Version};
-use haclusterd_engine::vrrp_receive::ReceivedAdvert;
 use haclusterd_engine::{Action, Config, Engine, Input};
 use haclusterd_proto::cluster::VoterSet;
 use haclusterd_proto::control::VipState;

@@ -1,9 +1,9 @@
 //! Parsers of configuration files, including those of keepalived and nginx.
 
-use crate::config::edit::Edit;
 use crate::config::keepalived::{Mode, Node, read_text, to_toml};
-use crate::config::settle::{self, Draft, Replacement};
-use crate::config::show::Sources;
+use crate::config::settings::edit::Edit;
+use crate::config::settings::settle::{self, Draft, Replacement};
+use crate::config::settings::show::Sources;
 use crate::config::{Config, ParsedSettings};
 use crate::io::checks::nginx::conf;
 use haclusterd_proto::settings::Settings;

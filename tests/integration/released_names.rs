@@ -1,7 +1,8 @@
 //! Scripts for the last release, and files for any release, keep working. tests/released has what they accepted.
 
 use haclusterd::config::keepalived::{Node, Tolerated};
-use haclusterd::config::{Config, Source, level};
+use haclusterd::config::settings::level;
+use haclusterd::config::{Config, Source};
 use haclusterd::engine::vrrp::Version;
 use haclusterd_proto::Level;
 use std::collections::BTreeSet;

@@ -5,7 +5,7 @@ use crate::net::Net;
 use crate::nginx::Nginx;
 use crate::timing;
 use haclusterd::cli::{members, services, status};
-use haclusterd::config::edit::Shared;
+use haclusterd::config::settings::edit::Shared;
 use haclusterd::io::api::control;
 use haclusterd::io::cluster::state::applied::{self, Applied};
 use haclusterd::io::cluster::state::{self, StoredCluster};

@@ -1,7 +1,7 @@
 //! What a host sees of its clients. It takes samples of new connections, as `src/io/host/clients.rs` does.
 
 use crate::world::{MS, Micros, SECOND};
-use haclusterd_engine::observers::Traffic;
+use haclusterd_engine::reach::Traffic;
 use haclusterd_proto::VipId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -3,7 +3,7 @@
 
 use crate::world::{MS, Micros, World, address};
 use haclusterd_engine::Input;
-use haclusterd_engine::observers::{Attempt, PortTarget};
+use haclusterd_engine::reach::{Attempt, PortTarget};
 use haclusterd_proto::reach::{Access, PortTest};
 use haclusterd_proto::{NodeId, VipId};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -4,7 +4,7 @@ use super::clusters::one_vip;
 use super::sites::{PRIVATE, PUBLIC, ROUTED, Site};
 use haclusterd_engine::Input;
 use haclusterd_engine::health::{Outage, Outcome};
-use haclusterd_engine::observers::Traffic;
+use haclusterd_engine::reach::Traffic;
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
 use haclusterd_proto::cluster::{Message, Observation};
 use haclusterd_proto::control::{NodeCommand, VipState};

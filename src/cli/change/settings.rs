@@ -364,7 +364,7 @@ pub(in crate::cli) fn is_used_by_all(snapshot: &Snapshot) -> bool {
 fn note_kept_tables(text: &str, socket: &Path) {
     if let Ok(Response::Done(present)) =
         control::ask(socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT)
-        && config::settle::keeps_tables(&present, text)
+        && config::settings::settle::keeps_tables(&present, text)
     {
         print::error(
             "note: checks, hooks and mail stay, because the file has none; to remove them: haclusterd settings edit",

@@ -196,7 +196,7 @@ fn is_needless(command: &Command, paths: &Paths) -> bool {
 fn with_newest_settings(paths: &Paths) -> Option<Config> {
     let answer = control::ask(&paths.socket, &Request::Settings(SettingsRequest::Show), ANSWER_TIMEOUT);
     let Ok(Response::Done(text)) = answer else { return None };
-    let text = config::settle::Replacement::parse(&text, None).ok()?.into_text();
+    let text = config::settings::settle::Replacement::parse(&text, None).ok()?.into_text();
     Config::load(&paths.config, Some(&Settings { version: 1, text })).ok()
 }
 

@@ -253,7 +253,7 @@ impl Draft {
         config.cluster.forget_after = cluster.forget_after.or(config.cluster.forget_after);
         // Any two of three voters may share a zone.
         let names_voters_max = || {
-            let file = config::settle::parse(&file).unwrap_or_default();
+            let file = config::settings::settle::parse(&file).unwrap_or_default();
             file.get("cluster")
                 .is_some_and(|table| table.get(config::key::cluster::VOTERS_MAX.name()).is_some())
         };

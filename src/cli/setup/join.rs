@@ -7,8 +7,8 @@ use super::{init, new_node};
 use crate::cli::change::new_vip;
 use crate::cli::output::{print, prompt};
 use crate::cli::{FAILED, NodeArgs, Paths, config_parser};
-use crate::config::edit::{self, Shared};
 use crate::config::file::{replace_config, set_node_key};
+use crate::config::settings::edit::{self, Shared};
 use crate::config::{self, Announce, Config, NewNode, Seed, Vip, key};
 use crate::engine::membership;
 use crate::io::cloud;
@@ -147,7 +147,7 @@ fn refuse_full_disk(config: &Path) -> Result<(), String> {
 
 /// A boot script must also work on a host that has only lost its state directory.
 fn set_old_file_aside(path: &Path) -> Result<(), String> {
-    let file = config::read(path).ok().and_then(|text| config::settle::parse(&text).ok());
+    let file = config::read(path).ok().and_then(|text| config::settings::settle::parse(&text).ok());
     if file.is_some_and(|file| has_node_key(&file, key::node::TOKEN_FILE.name())) {
         let copy = state::set_aside(path, "old").map_err(|error| format!("{}: {error}", path.display()))?;
         print::error(&format!(
@@ -216,7 +216,7 @@ fn has_node_key(file: &toml_edit::DocumentMut, key: &str) -> bool {
 
 /// Adds what the node needs to find its cluster again, unless the file has it.
 fn with_way_back(text: &str, seeds: &[SocketAddr], args: &Args, joined: &Joined) -> Result<String, String> {
-    let mut file = config::settle::parse(text)?;
+    let mut file = config::settings::settle::parse(text)?;
     let mut seeds: toml_edit::Array = seeds.iter().map(ToString::to_string).collect();
 
     // Only where hosts come and go must a node find its cluster by name, and join again by itself.

@@ -4,7 +4,7 @@ use crate::cli::output::print;
 use crate::cli::output::table::printable;
 use crate::cli::{ANSWER_TIMEOUT, Paths, ask, fail};
 use crate::config::Source;
-use crate::config::show::Sources;
+use crate::config::settings::show::Sources;
 use crate::daemon::start::Configured;
 use crate::io::api::control::{self, ControlError};
 use clap::Subcommand;

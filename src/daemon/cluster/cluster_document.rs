@@ -10,7 +10,7 @@ use self::messages::question;
 pub(crate) use self::messages::{CONSENSUS, DOCUMENT, QUESTION, Question, RESTORED, decode, encode};
 use self::notices::Notices;
 use super::releases;
-use crate::config::level::Need;
+use crate::config::settings::level::Need;
 use crate::daemon::start::Start;
 use crate::engine::consensus::{ChangeQueue, Consensus, Failure, Message, Output};
 use crate::engine::membership;

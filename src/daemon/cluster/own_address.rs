@@ -109,7 +109,7 @@ fn listen_in_file(configured: &Configured) -> Result<IpAddr, String> {
 }
 
 fn write_listen(file: &str, listen: SocketAddr, options: &Options) -> Result<(), String> {
-    let mut file = config::settle::parse(file)?;
+    let mut file = config::settings::settle::parse(file)?;
     set_node_key(&mut file, key::node::LISTEN.name(), listen.to_string());
 
     let path = options.config.path().canonicalize().map_err(|error| error.to_string())?;

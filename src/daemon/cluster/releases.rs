@@ -1,7 +1,7 @@
 //! Members with other releases: a new feature waits until all of them have its level.
 
 use crate::config::Config;
-use crate::config::level::{self, Need};
+use crate::config::settings::level::{self, Need};
 use crate::io::cluster::quic::Transport;
 use crate::release::VERSION;
 use haclusterd_proto::NodeId;

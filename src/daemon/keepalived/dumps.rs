@@ -5,7 +5,7 @@ use crate::daemon::core::queues::{QueueSender, ToCore};
 use crate::daemon::report::status::Status;
 use crate::engine::hooks::HookState;
 use crate::engine::vrrp::InstanceReport;
-use crate::engine::vrrp_receive::RejectReason;
+use crate::engine::vrrp::receive::RejectReason;
 use crate::io::cluster::identity::random;
 use crate::io::sys::signals::DaemonSignal;
 use haclusterd_proto::VipId;

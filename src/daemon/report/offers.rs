@@ -1,7 +1,7 @@
 //! Compares this node's nginx with those of the others, to find what clients would miss after a failover.
 
 use crate::config::Config;
-use crate::engine::observers::ports_at;
+use crate::engine::reach::ports_at;
 use crate::io::api::history::History;
 use crate::io::checks::Validity;
 use crate::io::checks::nginx::{MAX_SITES, Offer};

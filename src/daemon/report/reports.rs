@@ -9,7 +9,7 @@ use super::offers::{MissingPorts, Offered, OwnOffer, VipOwners};
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
 use crate::config::Config;
-use crate::config::show::Sources;
+use crate::config::settings::show::Sources;
 use crate::daemon::cluster::packed;
 use crate::daemon::core::queues::ToCore;
 use crate::daemon::handles::Handles;

@@ -3,7 +3,7 @@
 use super::command_log::CommandLog;
 use super::paths;
 use super::reports::{Finder, Reports};
-use crate::config::level;
+use crate::config::settings::level;
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::ToCore;
 use crate::daemon::handles::Handles;

@@ -2,7 +2,7 @@
 //! version of the settings completely, or not at all if it does not fit this node.
 
 use super::{Checker, Reader};
-use crate::config::show::Sources;
+use crate::config::settings::show::Sources;
 use crate::config::{self, Config, Membership, Source};
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::ToCore;

@@ -2,8 +2,8 @@
 
 use super::reader::Reader;
 use super::trial::{SettingsChange, Trial};
-use crate::config::edit::Edit;
-use crate::config::settle::{self, Draft, Replacement};
+use crate::config::settings::edit::Edit;
+use crate::config::settings::settle::{self, Draft, Replacement};
 use crate::config::{Address, Config, ParsedSettings, Vip, key};
 use crate::daemon::cluster::cluster_document::messages::is_short_enough;
 use crate::engine::membership;

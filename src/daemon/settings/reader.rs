@@ -1,7 +1,7 @@
 //! Makes a node's configuration from its file, the cluster settings, and what the host has.
 
 use super::trial::SettingsChange;
-use crate::config::edit::{Edit, Merged, Shared};
+use crate::config::settings::edit::{Edit, Merged, Shared};
 use crate::config::{self, Config, ConfigError, Copies, ParsedSettings, Source, Vip};
 use crate::io::cluster::state::applied::Applied;
 use crate::io::cluster::state::inherited;
@@ -143,7 +143,7 @@ impl Reader {
     #[must_use]
     pub fn differences(&self, file: &str, settings: &str) -> Vec<String> {
         let file = Shared::of_file(file, self.source.path()).ok().filter(|file| !file.is_empty());
-        file.and_then(|file| config::edit::differences(&file, settings).ok()).unwrap_or_default()
+        file.and_then(|file| config::settings::edit::differences(&file, settings).ok()).unwrap_or_default()
     }
 }
 

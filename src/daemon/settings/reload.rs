@@ -4,9 +4,10 @@
 
 use super::active_config::ActiveConfig;
 use super::{Caution, Edited, SettingsChange, requests};
-use crate::config::edit::{Edit, Merged, Shared};
-use crate::config::show::Sources;
-use crate::config::{Config, Source, file, level};
+use crate::config::settings::edit::{Edit, Merged, Shared};
+use crate::config::settings::level;
+use crate::config::settings::show::Sources;
+use crate::config::{Config, Source, file};
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::CommandResult;
 use crate::daemon::handles::Handles;

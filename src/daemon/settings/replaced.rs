@@ -28,5 +28,5 @@ pub fn replaced_vips(snapshot: &Snapshot, next: &[Vip], is_keepalived_conf: bool
             ));
         }
     }
-    crate::config::edit::shortened(warnings)
+    crate::config::settings::edit::shortened(warnings)
 }

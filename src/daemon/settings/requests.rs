@@ -2,7 +2,8 @@
 
 use super::checker::Checker;
 use super::trial::{Caution, Trial};
-use crate::config::{ParsedSettings, level, settle};
+use crate::config::ParsedSettings;
+use crate::config::settings::{level, settle};
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
 use crate::daemon::handles::Handles;

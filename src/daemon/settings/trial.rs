@@ -111,7 +111,7 @@ impl Trial {
             }
             outages.extend(outage);
         }
-        let outages = config::edit::shortened(outages);
+        let outages = config::settings::edit::shortened(outages);
         if outages.is_empty() || self.caution == Caution::Forced {
             return Ok(outages);
         }

@@ -31,7 +31,7 @@ pub(crate) use web_proxies::WebProxies;
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};
-use crate::engine::observers::ports_at;
+use crate::engine::reach::ports_at;
 use arc_swap::ArcSwap;
 use haclusterd_proto::VipId;
 use std::collections::BTreeMap;

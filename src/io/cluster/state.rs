@@ -48,7 +48,7 @@ pub use format::set_aside;
 
 use super::identity::store::{StateDir, read_private};
 use super::identity::{JOIN_FILE as JOIN_IDENTITY, NEXT_FILE as NEXT_IDENTITY, StoreError};
-use crate::config::level;
+use crate::config::settings::level;
 use crate::engine::alerts::Told;
 use crate::engine::consensus::Votes;
 use crate::engine::hooks::StateChange;

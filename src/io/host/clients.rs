@@ -4,7 +4,7 @@
 //! with the flag SYN. The socket is closed between two samples, because it makes the kernel copy each outgoing packet.
 
 use crate::engine::Input;
-use crate::engine::observers::Traffic;
+use crate::engine::reach::Traffic;
 use crate::io::sys::neighbor::link_address;
 use crate::io::sys::segment::{ACK, HEAD_LEN, SYN, Segment, TCP};
 use crate::io::sys::sockets::{self, Listener};

@@ -5,7 +5,7 @@ use super::network::{Network, connect};
 use super::verify::Responses;
 use crate::config::{Announce, Vip};
 use crate::engine::Input;
-use crate::engine::observers::{Attempt, PortTarget, ports_at};
+use crate::engine::reach::{Attempt, PortTarget, ports_at};
 use crate::io::Inputs;
 use crate::io::sys::local;
 use crate::io::sys::netlink::Kernel;

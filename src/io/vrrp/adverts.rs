@@ -10,7 +10,7 @@ use crate::config::Vrrp;
 use crate::engine::Input;
 use crate::engine::time::Instant;
 use crate::engine::vrrp::Version;
-use crate::engine::vrrp_receive::ReceivedAdvert;
+use crate::engine::vrrp::receive::ReceivedAdvert;
 use crate::io::Inputs;
 use crate::io::locked;
 use crate::io::sys::clock;

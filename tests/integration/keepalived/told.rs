@@ -1,8 +1,9 @@
 //! Findings and translations of particular keepalived.conf files.
 
 use super::verdict::node;
+use haclusterd::config::Config;
 use haclusterd::config::keepalived::{Kind, Mode, read_text, to_toml};
-use haclusterd::config::{Config, level};
+use haclusterd::config::settings::level;
 use std::path::Path;
 
 const INSTANCE: &str = "vrrp_instance A {

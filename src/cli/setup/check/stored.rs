@@ -1,7 +1,7 @@
 //! A daemon uses new cluster settings first, and stores them in the background. `check` must not judge the ones before.
 
 use crate::cli::ask::POLL_INTERVAL;
-use crate::config::level;
+use crate::config::settings::level;
 use crate::io::cluster::identity::Identity;
 use crate::io::cluster::state::{self, StateError, side_files};
 use haclusterd_proto::control::{Cluster, Snapshot};

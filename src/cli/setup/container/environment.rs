@@ -205,7 +205,7 @@ impl Reader {
             has_token: self.take("HACLUSTERD_TOKEN", text).is_some(),
             token_file: self.take("HACLUSTERD_TOKEN_FILE", text),
             invite: self.take("HACLUSTERD_INVITE", invited).unwrap_or_default(),
-            check_url: self.take("HACLUSTERD_CHECK_URL", config::url),
+            check_url: self.take("HACLUSTERD_CHECK_URL", config::check_url),
             servers: self.take("SERVERS", servers),
             router,
         }

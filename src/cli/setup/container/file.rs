@@ -18,7 +18,7 @@ pub(super) fn updated(
     last_vips: Option<&[Vec<IpNet>]>,
     listen: Option<SocketAddr>,
 ) -> Result<String, String> {
-    let mut file = config::settle::parse(text)?;
+    let mut file = config::settings::settle::parse(text)?;
     if let Some(listen) = listen {
         set_node_key(&mut file, "listen", listen.to_string());
     }

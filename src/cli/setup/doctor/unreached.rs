@@ -39,7 +39,7 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     }
 
     warnings.extend(second_interfaces(config));
-    config::edit::shortened(warnings)
+    config::settings::edit::shortened(warnings)
 }
 
 /// Asks on each interface with a VIP. Without `CAP_NET_RAW`, this finds nothing.

@@ -5,7 +5,7 @@ use crate::cli::output::{print, prompt};
 use crate::cli::setup::existing::Existing;
 use crate::cli::setup::init::{self, Draft, NewCluster};
 use crate::cli::{FAILED, Paths};
-use crate::config::edit::Shared;
+use crate::config::settings::edit::Shared;
 use crate::config::{self, Config, NewNode, Node};
 use crate::io::cluster::join::founder::Founder;
 use crate::io::cluster::join::peers::{self, Peers};

@@ -2,7 +2,7 @@
 //! handler.
 
 use super::{ControlError, MAX_REQUEST, io_error};
-use crate::config::settle;
+use crate::config::settings::settle;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot};
 use crate::io::sys::patience;
 use futures::future::BoxFuture;

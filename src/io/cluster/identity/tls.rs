@@ -11,7 +11,7 @@
 //! Session tickets, resumption and early data are disabled, so that every connection is verified.
 
 use super::{Identity, IdentityError, Members};
-use crate::config::level;
+use crate::config::settings::level;
 use haclusterd_proto::key::PublicKey;
 use haclusterd_proto::{Level, NodeId};
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};

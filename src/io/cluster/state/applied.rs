@@ -2,7 +2,7 @@
 
 use super::format::{self, json};
 use super::{APPLIED, GENERATION, OWN_MARK, StateError, side_files};
-use crate::config::edit::Shared;
+use crate::config::settings::edit::Shared;
 use crate::io::cluster::identity::store::{StateDir, read_private};
 use haclusterd_proto::VipId;
 use serde::{Deserialize, Serialize};

@@ -8,7 +8,7 @@
 //! A release that lacks the level refuses the file, and prints the sentence. A file without this envelope has only its content.
 
 use super::StateError;
-use crate::config::level::{self, Need};
+use crate::config::settings::level::{self, Need};
 use crate::io::cluster::identity::store::read_private;
 use crate::release::VERSION;
 use haclusterd_proto::Level;
