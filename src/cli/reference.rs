@@ -10,7 +10,7 @@ use clap::{Command, CommandFactory};
 
 #[test]
 fn page_of_keys_is_current() {
-    page::check("keys.md", "src/config/key/table.rs", &manual::markdown());
+    page::check("keys.md", "src/config/parse/key/table.rs", &manual::markdown());
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! bug.
 //!
 //! `make test` tests each target for two seconds with its seeds and always the same changes of them. `make fuzz` tries
-//! random changes for 10 minutes, and `make fuzz-guided` is guided by code coverage (`guided.rs`). All of them save an input that
+//! random changes for 10 minutes, and `make fuzz NAME=guided` is guided by code coverage (`guided.rs`). All of them save an input that
 //! causes a failure in `corpus/TARGET/`. From then on, it is a seed.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout, reason = "these are tests")]

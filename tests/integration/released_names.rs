@@ -48,7 +48,7 @@ fn names_of_the_last_release_still_work() {
             let settings = format!("{} = 1", name["key ".len()..].replace("] ", "]\n"));
             assert!(
                 level::of_settings(&settings).level > Level::OLDEST,
-                "{name} is not in src/config/key/table.rs with `since`"
+                "{name} is not in src/config/parse/key/table.rs with `since`"
             );
         }
     }

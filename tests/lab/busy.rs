@@ -1,4 +1,4 @@
-//! Nothing that is ordinary on a load balancer delays a renewal. `make bench-load` has the full loads.
+//! Nothing that is ordinary on a load balancer delays a renewal. `make bench NAME=load` has the full loads.
 
 use crate::clients::{ask, connect};
 use crate::lab::Lab;

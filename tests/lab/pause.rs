@@ -1,4 +1,4 @@
-//! Lets a host stand still like a virtual machine, except that its clock runs on. `make lab-guest` also stops the clock.
+//! Lets a host stand still like a virtual machine, except that its clock runs on. `make lab NAME=guest` also stops the clock.
 
 use crate::nemesis::packet;
 use crate::net::Net;

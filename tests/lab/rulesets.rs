@@ -47,7 +47,7 @@ fn many_chains_disturb_neither_the_owner_nor_a_failover() {
     });
 }
 
-/// `make lab-guest` shows what a subscription would cost.
+/// `make lab NAME=guest` shows what a subscription would cost.
 #[test]
 fn owner_and_backup_notice_a_flush_without_subscribing_to_events() {
     const NETFILTER: &str = "12";

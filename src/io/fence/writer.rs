@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Maximum time from reading the clock to the kernel's answer. If it takes longer, the remaining time is computed and
 /// sent again. The kernel gets a relative time, so an entry can end too late by this much. That is safe, because it is
-/// half of `LEASE_MARGIN` in `src/engine/time.rs`, by which an owner's lease ends earlier than its voters' grants.
+/// half of `LEASE_MARGIN` in `src/engine/time/mod.rs`, by which an owner's lease ends earlier than its voters' grants.
 const MAX_SEND_TIME: Duration = Duration::from_millis(5);
 /// Maximum number of addresses with their own ends in one transaction. Even a slow host must send it within [`MAX_SEND_TIME`].
 const MAX_ENDS_PER_TRANSACTION: usize = 8;

@@ -1,5 +1,5 @@
 //! Random faults, and what must hold in spite of them: a VIP never has two owners, terms rise, and the VIP soon has an
-//! owner if one is possible. Run `make lab-nemesis`. tests/README.md explains the output.
+//! owner if one is possible. Run `make lab NAME=nemesis`. tests/README.md explains the output.
 
 mod checker;
 pub mod clocks;
@@ -164,7 +164,7 @@ impl Options {
             self.faults.as_ref().map_or(String::new(), |faults| format!(" NEMESIS_FAULTS='{faults}'"));
         let Options { seconds, seed, nodes, .. } = self;
         let command = match Machine::here() {
-            Machine::Host => "make lab-nemesis",
+            Machine::Host => "make lab NAME=nemesis",
             Machine::Virtual => "tests/run.sh -v --vm no_second_owner_in_virtual_time",
         };
         format!(

@@ -116,7 +116,8 @@ fn run(seeds: impl IntoIterator<Item = u64>, may_balance: bool) {
             continue;
         }
         let sites = if may_balance { "balanced" } else { "plain" };
-        let command = format!("NEMESIS_SITES={sites} NEMESIS_SEED={seed} NEMESIS_SECONDS=0 make lab-nemesis");
+        let command =
+            format!("NEMESIS_SITES={sites} NEMESIS_SEED={seed} NEMESIS_SECONDS=0 make lab NAME=nemesis");
         println!("FAILED: {command}\n{}", outcome.details);
         failures.push(format!("{round}\n    {}\n    {command}", outcome.violations.join("\n    ")));
     }
