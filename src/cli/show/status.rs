@@ -621,6 +621,19 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
     }
 
     #[test]
+    fn refused_voter_is_reported_instead_of_its_failure_and_a_recovery() {
+        let mut snapshot = sample::lb3_failed();
+        snapshot.cluster.voters_in_contact = 1;
+        let codes = |reported| -> Vec<String> {
+            snapshot.summary_with(reported).problems.into_iter().map(|problem| problem.code).collect()
+        };
+
+        assert_eq!(codes(Vec::new()), ["no_majority", "node_failed"]);
+        let refusal = haclusterd_proto::problem::ProblemKind::TooOld { node: "lb3", is_pair: false };
+        assert_eq!(codes(vec![refusal.into()]), ["release_too_old"]);
+    }
+
+    #[test]
     fn backup_shows_the_conflict_that_masters_report() {
         for (vip, state) in [("web", State::Down), ("other", State::Degraded)] {
             let conflict = haclusterd_proto::problem::ProblemKind::TwoMasters { vip, why: "adverts" };
