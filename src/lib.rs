@@ -5,9 +5,11 @@
 //!
 //! `docs/development/architecture.md` explains the parts and their layers, and `docs/development/protocol.md` why a VIP never has two owners.
 
+#![cfg_attr(not(test), warn(unreachable_pub))]
+
 pub mod cli;
 pub mod config;
-pub mod daemon;
+mod daemon;
 pub mod io;
 pub mod release;
 mod test_build;

@@ -6,7 +6,7 @@ use std::{env, fs};
 const MARKER: &str = "<!-- `make reference` writes the rest of this page";
 
 /// Fails unless the page ends with this text, which is made from `source`. For `make reference`, writes it instead.
-pub fn check(name: &str, source: &str, text: &str) {
+pub(crate) fn check(name: &str, source: &str, text: &str) {
     let mut paths =
         Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().map(|dir| dir.join("docs/reference").join(name));
     let path = paths.find(|path| path.exists()).expect(name);

@@ -31,7 +31,7 @@ pub const MAX_VIPS: usize = 1024;
 /// Maximum number of addresses of all VIPs together, for the same reason.
 pub const MAX_ADDRESSES: usize = 2048;
 /// Maximum message size in bytes.
-pub const MAX_MESSAGE: usize = 64 * 1024;
+pub(crate) const MAX_MESSAGE: usize = 64 * 1024;
 /// Maximum number of voters. More would cost more than they help.
 pub const MAX_VOTERS: usize = 7;
 /// Maximum number of removed nodes in a voter set. Those before them are refused too, but no longer told why.

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 
 /// Maximum number of splits in a stamp. After that, the oldest one is forgotten.
-pub const MAX_SPLITS: usize = 16;
+pub(crate) const MAX_SPLITS: usize = 16;
 
 /// A recovery adds this to the version. So a stamp counts recoveries, and keeps the format of level 1.
 const RECOVERY_STEP: u64 = 1_000_000_000;
@@ -28,12 +28,12 @@ pub const MAX_MEMBERS: usize = 128;
 /// Maximum number of join tokens.
 pub const MAX_TOKENS: usize = 128;
 /// Number of changes that a document lists, the latest ones.
-pub const MAX_CHANGES: usize = 16;
+pub(crate) const MAX_CHANGES: usize = 16;
 /// Maximum length of a change's description in bytes.
-pub const MAX_CHANGE_TEXT: usize = 200;
+pub(crate) const MAX_CHANGE_TEXT: usize = 200;
 /// Maximum number of proofs of earlier versions. A node that has missed more changes of the voters must join again, unless
 /// the voters that it knows have decided one of these.
-pub const MAX_PROOFS: usize = 32;
+pub(crate) const MAX_PROOFS: usize = 32;
 
 /// Part of the signed bytes, so that no other signature of a key is valid for a document.
 const DOMAIN: &[u8] = b"haclusterd document v1\0";

@@ -10,7 +10,7 @@
 use crate::units::MacAddr;
 
 /// Length of the header in bytes.
-pub const HEADER: usize = 14;
+pub(crate) const HEADER: usize = 14;
 
 /// Receiver and sender of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

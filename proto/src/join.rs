@@ -30,7 +30,7 @@ pub const EXPORTER_LABEL: &[u8] = b"EXPORTER-haclusterd-join-v1";
 /// Value of the TLS exporter: the same on both ends of a connection, and different for each connection.
 pub type Exporter = [u8; 32];
 /// HMAC-SHA-256 over the exporter and the message.
-pub type Proof = [u8; 32];
+pub(crate) type Proof = [u8; 32];
 
 /// A request of a new node to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -70,7 +70,7 @@ impl PublicKey {
 
     /// Returns true if this is an ECDSA P-256 key. Received ones may not be.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub(crate) fn is_sound(&self) -> bool {
         self.point().is_some_and(|point| point.len() == POINT)
             && (self.0.len() == SPKI || self.generation() > 0)
     }

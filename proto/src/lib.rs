@@ -1,6 +1,6 @@
 //! The bytes that haclusterd's nodes send to each other, to their neighbors on the network, and to their operators.
 //! No clock, no randomness, no socket.
-#![warn(missing_docs)]
+#![warn(missing_docs, unreachable_pub)]
 #![forbid(unsafe_code)]
 
 pub mod arp;
@@ -16,7 +16,7 @@ pub mod founding;
 pub mod history;
 pub mod join;
 pub mod key;
-pub mod level;
+mod level;
 pub mod member;
 pub mod ndp;
 pub mod packet;

@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
 
 /// Maximum length of the reason in bytes. `members` shows it in one line.
-pub const MAX_REASON: usize = 256;
+pub(crate) const MAX_REASON: usize = 256;
 /// Maximum number of MAC addresses in a record. A node with more sends all in its [`Readiness`](crate::readiness::Readiness).
 pub const MAX_MACS: usize = 16;
 /// Maximum number of nginx sockets that other nodes learn.
-pub const MAX_SOCKETS: usize = 8;
+pub(crate) const MAX_SOCKETS: usize = 8;
 /// Maximum number of VIPs whose connections are balanced among the nodes.
 pub const MAX_BALANCED_VIPS: usize = 8;
 /// Maximum number of checks.
@@ -29,9 +29,9 @@ const MAX_CHECK_REASON: usize = 100;
 /// Maximum length of the version in bytes: a release number with a suffix.
 pub const MAX_VERSION: usize = 32;
 /// Maximum length of an encoded record in bytes. With all fields at their limits, it has about 3,100.
-pub const MAX_RECORD: usize = 4096;
+pub(crate) const MAX_RECORD: usize = 4096;
 /// Maximum length of a signature in bytes. An ECDSA P-256 signature in DER has at most 72.
-pub const MAX_SIGNATURE: usize = 72;
+pub(crate) const MAX_SIGNATURE: usize = 72;
 /// Maximum length of a signed record as text, in bytes: the limits above, with four characters for three bytes.
 pub const MAX_TEXT: usize = 6_144;
 

@@ -19,7 +19,7 @@ use crate::units::MacAddr;
 use std::net::Ipv6Addr;
 
 /// Length of a frame without options, in bytes.
-pub const MIN_LEN: usize = ICMP + 24;
+pub(crate) const MIN_LEN: usize = ICMP + 24;
 /// Ethertype of IPv6 (RFC 2464, 3).
 pub const ETHERTYPE: u16 = 0x86dd;
 /// The next header of an IPv6 packet with an ICMPv6 message (RFC 4443, 2.1).
@@ -194,11 +194,11 @@ impl<'a> Packet<'a> {
 
 impl Repr {
     /// Flag S of an advertisement: it answers a solicitation.
-    pub const SOLICITED: u32 = 1 << 30;
+    pub(crate) const SOLICITED: u32 = 1 << 30;
     /// The flag R: the sender is a router.
     pub const ROUTER: u32 = 1 << 31;
     /// Flag O of an advertisement: neighbors replace the hardware address that they know.
-    pub const OVERRIDE: u32 = 1 << 29;
+    pub(crate) const OVERRIDE: u32 = 1 << 29;
 
     /// Reads a frame. It fails like [`Packet::check`].
     pub fn parse(frame: &[u8]) -> Result<Repr, BadFrame> {

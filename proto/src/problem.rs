@@ -46,7 +46,7 @@ pub enum Scope {
 
 /// What all problems with one code have in common.
 #[derive(Debug, Clone, Copy)]
-pub struct Class {
+pub(crate) struct Class {
     /// See [`Problem::code`].
     pub code: &'static str,
     /// Which nodes find them.
@@ -57,7 +57,7 @@ pub struct Class {
 
 impl Problem {
     /// The code of a problem of which only the text is known.
-    pub const UNKNOWN: &str = "unknown";
+    pub(crate) const UNKNOWN: &str = "unknown";
 
     /// A problem of which only the text is known.
     #[must_use]
@@ -75,12 +75,6 @@ impl Problem {
     #[must_use]
     pub fn id(&self) -> String {
         format!("{} {} {}", self.code, self.subject.as_deref().unwrap_or_default(), self.instance)
-    }
-
-    /// The text without its numbers, which may count seconds. Releases without codes identify a problem by this.
-    #[must_use]
-    pub fn key(&self) -> String {
-        without_numbers(&self.text)
     }
 
     /// `None`: this release does not know the code.
@@ -103,7 +97,7 @@ impl Problem {
 
     /// Whether this is [`ProblemKind::TooOld`]. The other kinds with its code have an instance.
     #[must_use]
-    pub fn is_refusal(&self) -> bool {
+    pub(crate) fn is_refusal(&self) -> bool {
         self.instance == 0
             && self.code == Problem::from(ProblemKind::TooOld { node: "", is_pair: false }).code
     }
@@ -127,7 +121,7 @@ impl Problem {
 
 /// Makes [`Problem::instance`] from names and error messages. Their numbers are ignored, because they may count seconds.
 #[must_use]
-pub fn instance(parts: &[String]) -> u64 {
+pub(crate) fn instance(parts: &[String]) -> u64 {
     let mut hasher = siphasher::sip::SipHasher13::new();
     for part in parts {
         hasher.write(without_numbers(part).as_bytes());

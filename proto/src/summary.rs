@@ -85,7 +85,7 @@ impl Snapshot {
 
     /// The problems that other nodes may not see for themselves: the warnings, and voters that are out of contact.
     #[must_use]
-    pub fn own_problems(&self) -> Vec<Problem> {
+    pub(crate) fn own_problems(&self) -> Vec<Problem> {
         self.contact_problem().into_iter().chain(self.warnings.iter().cloned().map(Problem::new)).collect()
     }
 

@@ -15,7 +15,7 @@ use std::fmt;
 use std::str::FromStr;
 
 /// Start of each token of this version.
-pub const PREFIX: &str = "hacl1";
+pub(crate) const PREFIX: &str = "hacl1";
 
 /// A join token.
 #[derive(Clone, PartialEq, Eq)]

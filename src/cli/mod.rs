@@ -20,11 +20,10 @@ mod reference;
 mod sample;
 
 use self::change::{last_two, orders, priority, settings, token, vip, voter};
-pub use self::output::{human, print, table};
-use self::output::{log, prompt};
+use self::output::{log, print, prompt};
 use self::setup::{check, container, doctor, import, init, join, migrate, new_node, reset};
-use self::show::{config, events, explain, history, simulate, top};
-pub use self::show::{members, replay, services, status};
+use self::show::{config, events, explain, history, replay, simulate, top};
+pub use self::show::{members, services, status};
 use crate::config::{Config, ConfigError, Source};
 use crate::daemon::keepalived::migration;
 use crate::daemon::start::Configured;
@@ -69,7 +68,7 @@ pub struct Cli {
 }
 
 #[derive(Debug, Clone, Args)]
-pub struct Paths {
+pub(crate) struct Paths {
     /// Config file
     #[arg(long, global = true, value_name = "FILE", help_heading = GLOBAL_OPTIONS)]
     #[arg(env = "HACLUSTERD_CONFIG", hide_env = true, default_value = DEFAULT_CONFIG)]
@@ -454,7 +453,7 @@ fn run_daemon(args: RunArgs, paths: &Paths) -> Result<End, String> {
     }
     let mut options = Options { journal: args.journal, ..args.source.options(paths)? };
     import::create_identity(&mut options)?;
-    daemon::run_to_end(options).map_err(|error| error.to_string())
+    daemon::run(options).map_err(|error| error.to_string())
 }
 
 /// Replaces this process by one with the same command line. Only returns if that fails.

@@ -13,7 +13,7 @@ use haclusterd_proto::{Level, Role};
 const DAY_MS: u64 = 86_400_000;
 
 /// Three healthy nodes. lb1 answers, and owns the only VIP, which has two addresses.
-pub fn three_nodes() -> Snapshot {
+pub(crate) fn three_nodes() -> Snapshot {
     Snapshot {
         services: [].into(),
         health: None,
@@ -92,7 +92,7 @@ pub fn three_nodes() -> Snapshot {
     }
 }
 
-pub fn moves() -> Vec<OwnerChange> {
+pub(crate) fn moves() -> Vec<OwnerChange> {
     vec![OwnerChange {
         unix_ms: 1_796_140_000_123,
         vip: "web".into(),
@@ -105,7 +105,7 @@ pub fn moves() -> Vec<OwnerChange> {
     }]
 }
 
-pub fn lb3_failed() -> Snapshot {
+pub(crate) fn lb3_failed() -> Snapshot {
     let mut snapshot = three_nodes();
     snapshot.vips[0].finishing = vec![Finishing { node: "lb2".into(), connections: Some(3) }];
     snapshot.vips[0].priorities = vec![priority("lb2", Some(90))];
@@ -132,7 +132,7 @@ pub fn lb3_failed() -> Snapshot {
 }
 
 /// `web` counts nginx, `api` counts haproxy, which has failed on lb2, and `db` follows the primary, which is lb2.
-pub fn own_checks() -> Snapshot {
+pub(crate) fn own_checks() -> Snapshot {
     let mut snapshot = three_nodes();
     snapshot.cluster.roles = vec!["primary".into()];
     for member in &mut snapshot.members {
@@ -185,7 +185,7 @@ fn check(name: &str, passes: bool) -> CheckState {
     }
 }
 
-pub fn two_nodes() -> Snapshot {
+pub(crate) fn two_nodes() -> Snapshot {
     let mut snapshot = three_nodes();
     snapshot.members.truncate(2);
     let cluster = &mut snapshot.cluster;
@@ -196,7 +196,7 @@ pub fn two_nodes() -> Snapshot {
     snapshot
 }
 
-pub fn conflict() -> Snapshot {
+pub(crate) fn conflict() -> Snapshot {
     let mut snapshot = three_nodes();
     let vip = &mut snapshot.vips[0];
     (vip.state, vip.owner, vip.owned_here, vip.name) = (VipState::Conflict, None, false, String::new());
@@ -209,7 +209,7 @@ pub fn conflict() -> Snapshot {
 }
 
 /// One member for each combination of state, role and health that the table of members shows differently.
-pub fn all_kinds_of_members() -> Snapshot {
+pub(crate) fn all_kinds_of_members() -> Snapshot {
     let mut snapshot = three_nodes();
     let mut members = (1..=8).map(|number| member(number, 100)).collect::<Vec<_>>();
     (members[1].health, members[1].priority) = (Health::Failed, Some(90));
@@ -226,7 +226,7 @@ pub fn all_kinds_of_members() -> Snapshot {
     snapshot
 }
 
-pub fn event(age_ms: u64, text: &str) -> Event {
+pub(crate) fn event(age_ms: u64, text: &str) -> Event {
     Event { age_ms, text: text.into() }
 }
 

@@ -24,7 +24,7 @@ pub enum Announce {
 
 impl Announce {
     /// Parses the value of `cloud`.
-    pub fn parse_cloud(word: &str) -> Result<Announce, Fault> {
+    pub(crate) fn parse_cloud(word: &str) -> Result<Announce, Fault> {
         match word {
             "none" => Ok(Announce::NoCloud),
             _ => word
@@ -35,7 +35,7 @@ impl Announce {
     }
 
     /// Parses the value of `announce`.
-    pub fn parse(word: &str) -> Result<Announce, Fault> {
+    pub(crate) fn parse(word: &str) -> Result<Announce, Fault> {
         match word {
             "arp" => Ok(Announce::Arp),
             "bgp" => Ok(Announce::Bgp),
@@ -44,19 +44,19 @@ impl Announce {
     }
 
     #[must_use]
-    pub fn cloud(self) -> Option<Cloud> {
+    pub(crate) fn cloud(self) -> Option<Cloud> {
         if let Announce::Cloud(cloud) = self { Some(cloud) } else { None }
     }
 
     /// Whether a router sends the VIP's packets to the owner without ARP. The VIP is then on the loopback interface.
     #[must_use]
-    pub fn is_routed(self) -> bool {
+    pub(crate) fn is_routed(self) -> bool {
         matches!(self, Announce::Cloud(_) | Announce::Bgp)
     }
 
     /// The addresses that can only move together with this one. On Hetzner Cloud, a floating IP for IPv6 is a whole /64.
     #[must_use]
-    pub fn moved_network(self, ip: IpAddr) -> IpNet {
+    pub(crate) fn moved_network(self, ip: IpAddr) -> IpNet {
         match (self, ip) {
             (Announce::Cloud(Cloud::Hetzner), IpAddr::V6(ip)) => Ipv6Net::new_assert(ip, 64).trunc().into(),
             _ => ip.into(),
@@ -66,13 +66,13 @@ impl Announce {
 
 /// False for private and shared addresses (RFC 1918, RFC 6598).
 #[must_use]
-pub fn is_public_ipv4(ip: IpAddr) -> bool {
+pub(crate) fn is_public_ipv4(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if !ip.is_private() && !matches!(ip.octets(), [100, 64..128, ..]))
 }
 
 impl Vip {
     /// The routes from which BIRD learns the VIP and its metric. There are none without `announce = "bgp"`.
-    pub fn bgp_routes(&self, term: Term) -> impl Iterator<Item = Route> {
+    pub(crate) fn bgp_routes(&self, term: Term) -> impl Iterator<Item = Route> {
         // Because of `src`, the kernel removes an IPv4 route when the address expires.
         let exported = self.ips().filter(|_| self.announce == Announce::Bgp);
         exported.filter_map(move |ip| {
@@ -82,7 +82,7 @@ impl Vip {
 
     /// The metric of the addresses, from which FRR learns it. `None` without `announce = "bgp"`.
     #[must_use]
-    pub fn bgp_metric(&self, term: Term) -> Option<u32> {
+    pub(crate) fn bgp_metric(&self, term: Term) -> Option<u32> {
         // The kernel adds a route with this metric for an IPv6 address. It must differ from the one for BIRD.
         (self.announce == Announce::Bgp).then(|| term.metric() + 1)
     }
@@ -92,13 +92,13 @@ impl Config {
     /// A warning for each network that a cloud moves as a whole, but in which several VIPs have addresses. Such a
     /// configuration is valid, so that a cluster that has it keeps running.
     #[must_use]
-    pub fn shared_networks(&self) -> Vec<String> {
+    pub(crate) fn shared_networks(&self) -> Vec<String> {
         self.vips_by_shared_network().iter().map(|(network, vips)| describe_sharing(*network, vips)).collect()
     }
 
     /// # Errors
     /// If more VIPs share such a network than in the `present` configuration.
-    pub fn refuse_new_sharing(&self, present: Option<&Config>) -> Result<(), String> {
+    pub(crate) fn refuse_new_sharing(&self, present: Option<&Config>) -> Result<(), String> {
         let before = present.map(Config::vips_by_shared_network).unwrap_or_default();
         for (network, vips) in self.vips_by_shared_network() {
             if before.get(&network).is_none_or(|known| known.len() < vips.len()) {

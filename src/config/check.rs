@@ -58,13 +58,13 @@ pub enum Kind {
 impl Kind {
     /// Whether it watches a proxy, whose connections two hosts may serve at the same time.
     #[must_use]
-    pub fn is_of_proxy(&self) -> bool {
+    pub(crate) fn is_of_proxy(&self) -> bool {
         matches!(self, Kind::Nginx(_) | Kind::Process(Process { is_proxy: true, .. }))
     }
 
     /// Whether the watched program must be able to listen on VIPs that this host does not have.
     #[must_use]
-    pub fn needs_nonlocal_bind(&self) -> bool {
+    pub(crate) fn needs_nonlocal_bind(&self) -> bool {
         match self {
             Kind::Nginx(nginx) => nginx.nonlocal_bind,
             Kind::Process(process) => process.nonlocal_bind,
@@ -84,7 +84,7 @@ impl Kind {
 
     /// The value of the key `kind`.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub(crate) fn word(&self) -> &'static str {
         match self {
             Kind::Nginx(_) => "nginx",
             Kind::Http(_) => "http",
@@ -239,12 +239,12 @@ pub struct StatusSet(pub(super) Vec<RangeInclusive<u16>>);
 
 impl StatusSet {
     #[must_use]
-    pub fn of(range: RangeInclusive<u16>) -> StatusSet {
+    pub(crate) fn of(range: RangeInclusive<u16>) -> StatusSet {
         StatusSet(vec![range])
     }
 
     #[must_use]
-    pub fn contains(&self, status: u16) -> bool {
+    pub(crate) fn contains(&self, status: u16) -> bool {
         self.0.iter().any(|range| range.contains(&status))
     }
 }

@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// UDP port of a node whose address names none.
-pub const DEFAULT_PORT: u16 = 7946;
+pub(crate) const DEFAULT_PORT: u16 = 7946;
 
 /// The directory of the programs that the cluster settings may name: `programs`, beside the configuration file.
 #[must_use]
-pub fn programs_beside(file: &Path) -> PathBuf {
+pub(crate) fn programs_beside(file: &Path) -> PathBuf {
     std::path::absolute(file).unwrap_or_else(|_| file.into()).with_file_name("programs")
 }
 
@@ -85,7 +85,7 @@ pub struct Web {
 impl Config {
     /// The VIP with exactly these addresses.
     #[must_use]
-    pub fn vip_with(&self, addresses: &[ipnet::IpNet]) -> Option<&Vip> {
+    pub(crate) fn vip_with(&self, addresses: &[ipnet::IpNet]) -> Option<&Vip> {
         self.vips.iter().find(|vip| {
             vip.addresses.len() == addresses.len()
                 && vip.addresses.iter().all(|it| addresses.contains(&it.net))
@@ -94,7 +94,7 @@ impl Config {
 
     /// Warnings about a valid configuration, each with a remedy.
     #[must_use]
-    pub fn advice(&self) -> Vec<String> {
+    pub(crate) fn advice(&self) -> Vec<String> {
         let unencrypted = self.routers.iter().filter(|router| router.password.is_some() && !router.ah);
         let password = |router: &Vrrp| {
             format!(
@@ -149,7 +149,7 @@ impl Config {
     /// Warnings about VIPs that nothing would move if this host runs in that cloud. A hook, a notify program or a VIP on `lo` shows that an
     /// operator has taken care of it.
     #[must_use]
-    pub fn missing_cloud(&self, cloud: Cloud) -> Vec<String> {
+    pub(crate) fn missing_cloud(&self, cloud: Cloud) -> Vec<String> {
         let has_hook = |vip: &Vip| self.hooks.iter().any(|hook| hook.is_for(&vip.name));
         let relies_on_arp = |vip: &&Vip| {
             vip.announce == Announce::Arp
@@ -179,7 +179,7 @@ impl Config {
     }
 
     #[must_use]
-    pub fn is_keepalived_conf(&self) -> bool {
+    pub(crate) fn is_keepalived_conf(&self) -> bool {
         self.program_rules != ProgramRules::Strict
     }
 
@@ -189,20 +189,20 @@ impl Config {
     }
 
     /// If `decides`, the virtual routers whose addresses are in VIPs become followers. Otherwise, all send adverts again.
-    pub fn let_cluster_decide(&mut self, decides: bool) {
+    pub(crate) fn let_cluster_decide(&mut self, decides: bool) {
         let all = std::mem::take(&mut self.routers).into_iter().chain(std::mem::take(&mut self.followers));
         (self.followers, self.routers) = all.partition(|router| decides && router.part_of.is_some());
     }
 
     /// The virtual routers and the followers.
-    pub fn instances(&self) -> impl Iterator<Item = &Vrrp> {
+    pub(crate) fn instances(&self) -> impl Iterator<Item = &Vrrp> {
         self.routers.iter().chain(&self.followers)
     }
 
     /// This configuration, to replace `running` without a restart. Timers that the cluster settings have changed take effect
     /// only at the next start, so that nodes change them one after the other: voters have granted leases by the old ones.
     #[must_use]
-    pub fn after(mut self, running: &Config) -> Config {
+    pub(crate) fn after(mut self, running: &Config) -> Config {
         let timers = running.cluster.timers;
         if self.settings > 0 && self.cluster.timers != timers {
             self.later = Some(std::mem::replace(&mut self.cluster.timers, timers));

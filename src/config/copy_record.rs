@@ -23,7 +23,7 @@ pub struct Copies {
 
 /// An earlier way to combine a file with the cluster settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Release {
+pub(crate) enum Release {
     /// Up to 0.1.2: the settings decide routes and rules, and add keys to a host's own tables.
     Level2,
     /// 0.2.0: every value of the file counts, and a copy can make a table the host's own.
@@ -47,7 +47,7 @@ pub(super) struct Overlap {
 impl Copies {
     /// The record of a node on which this release has run last.
     #[must_use]
-    pub fn after(release: Release) -> Copies {
+    pub(crate) fn after(release: Release) -> Copies {
         Copies { upgrade: Some(release), ..Copies::default() }
     }
 
@@ -58,7 +58,7 @@ impl Copies {
 
     /// A note for each shared key that is ignored because the release before the upgrade did so.
     #[must_use]
-    pub fn ignored(&self) -> Vec<String> {
+    pub(crate) fn ignored(&self) -> Vec<String> {
         let mut notes = Vec::new();
         for (label, table) in self.tables.iter().filter(|(_, table)| !table.ignored.is_empty()) {
             let [ignored, copied] = [&table.ignored, &table.copied]

@@ -6,7 +6,7 @@ use super::hooks::known_vip;
 impl Config {
     /// Warnings about hooks that name a VIP which does not exist. The cluster settings may add it later.
     #[must_use]
-    pub fn detached_hooks(&self) -> Vec<String> {
+    pub(crate) fn detached_hooks(&self) -> Vec<String> {
         let known: Vec<String> = self.all_vips().map(|vip| vip.name.clone()).collect();
         let mut warnings = Vec::new();
         for hook in &self.hooks {
@@ -17,13 +17,13 @@ impl Config {
     }
 
     /// The checks, without that of the BGP sessions, which says nothing about a service.
-    pub fn service_checks(&self) -> impl Iterator<Item = &super::Check> {
+    pub(crate) fn service_checks(&self) -> impl Iterator<Item = &super::Check> {
         self.checks.iter().filter(|check| check.kind.word() != "bgp")
     }
 
     /// The note about VIPs for which no check counts. `None`: there are none.
     #[must_use]
-    pub fn unchecked_vips(&self) -> Option<String> {
+    pub(crate) fn unchecked_vips(&self) -> Option<String> {
         let is_role = |name: &String| self.vips.iter().any(|vip| vip.placement.role.as_ref() == Some(name));
         let has_general_check = self.service_checks().any(|check| !is_role(&check.name));
         let mut unchecked = self.vips.iter().filter(|vip| {

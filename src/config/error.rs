@@ -131,7 +131,7 @@ impl<'t> Problems<'t> {
 ///
 /// # Errors
 /// If the file has another encoding, such as UTF-16.
-pub fn decode(bytes: Vec<u8>) -> Result<String, std::string::FromUtf8Error> {
+pub(crate) fn decode(bytes: Vec<u8>) -> Result<String, std::string::FromUtf8Error> {
     Ok(String::from_utf8(bytes)?.trim_start_matches('\u{feff}').to_owned())
 }
 
@@ -139,7 +139,7 @@ pub fn decode(bytes: Vec<u8>) -> Result<String, std::string::FromUtf8Error> {
 ///
 /// # Errors
 /// The file cannot be read, is larger than `MAX_BYTES`, or is not UTF-8.
-pub fn read(path: &Path) -> Result<String, ConfigError> {
+pub(crate) fn read(path: &Path) -> Result<String, ConfigError> {
     let unreadable = |error| ConfigError::Unreadable { path: path.into(), error };
     let file = std::fs::File::open(path).map_err(unreadable)?;
     let mut bytes = Vec::new();

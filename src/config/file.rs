@@ -8,7 +8,7 @@ use std::path::Path;
 use toml_edit::{DocumentMut, Value, value};
 
 /// Replaces the configuration file in one step, because a daemon may read it at any time. Keeps its owner and mode.
-pub fn replace_config(path: &Path, text: &str) -> Result<(), String> {
+pub(crate) fn replace_config(path: &Path, text: &str) -> Result<(), String> {
     let failed = |error: std::io::Error| format!("cannot replace {}: {error}", path.display());
     let new = path.with_extension("toml.new");
     let _ = fs::remove_file(&new);
@@ -24,7 +24,7 @@ pub fn replace_config(path: &Path, text: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// Fails if the file exists, and never changes an existing file.
-pub fn write_config(path: &Path, text: &str) -> Result<(), String> {
+pub(crate) fn write_config(path: &Path, text: &str) -> Result<(), String> {
     let failed = |what: &str, error: std::io::Error| format!("cannot {what} {}: {error}", path.display());
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent).map_err(|error| failed("create the directory of", error))?;
@@ -51,7 +51,7 @@ pub fn write_config(path: &Path, text: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// The file cannot be read or replaced.
-pub fn set_priority<T, E>(
+pub(crate) fn set_priority<T, E>(
     path: &Path,
     priority: Priority,
     reload: impl FnOnce() -> Result<T, E>,
@@ -75,7 +75,7 @@ fn with_priority(text: &str, priority: Priority) -> Result<String, toml_edit::To
 }
 
 /// Sets a key in `[node]`. The rest of the file stays unchanged, including comments.
-pub fn set_node_key(document: &mut DocumentMut, key: &str, new: impl Into<Value>) {
+pub(crate) fn set_node_key(document: &mut DocumentMut, key: &str, new: impl Into<Value>) {
     let old = document.get("node").and_then(|node| node.get(key)?.as_value());
     let old = old.map(|old| old.decor().clone());
     let mut new = value(new);

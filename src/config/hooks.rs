@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// A program and its arguments.
-pub type Words = Vec<String>;
+pub(crate) type Words = Vec<String>;
 
 /// A notify program.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,7 +122,7 @@ pub struct Webhook {
 }
 
 /// Names of HTTP headers in lower case, with their values.
-pub type Headers = Vec<(String, Secret)>;
+pub(crate) type Headers = Vec<(String, Secret)>;
 
 /// The HTTP proxy of a webhook.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -186,7 +186,7 @@ pub enum Security {
 impl Hook {
     /// Whether the hook runs for the VIP or virtual router with this name.
     #[must_use]
-    pub fn is_for(&self, vip: &str) -> bool {
+    pub(crate) fn is_for(&self, vip: &str) -> bool {
         self.alerts.is_none() && self.vips.as_ref().is_none_or(|vips| vips.iter().any(|name| name == vip))
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn is_interface_name(text: &str) -> bool {
 /// The interface with a subnet that contains the address: `preferred` if it has one, otherwise the one with the smallest.
 /// `networks`: the addresses of the host, each with its interface.
 #[must_use]
-pub fn interface_near<'n>(
+pub(crate) fn interface_near<'n>(
     ip: IpAddr,
     preferred: Option<&str>,
     networks: &'n [(String, IpNet)],
@@ -37,7 +37,7 @@ fn is_subnet(net: &IpNet) -> bool {
 impl Vip {
     /// Whether this node must look for the VIP's subnet.
     #[must_use]
-    pub fn is_placed_by_subnet(&self) -> bool {
+    pub(crate) fn is_placed_by_subnet(&self) -> bool {
         self.find_interface && !self.has_own_interface && self.interface.as_deref() != Some("lo")
     }
 }
@@ -45,7 +45,7 @@ impl Vip {
 impl Config {
     /// Puts each VIP with `find_interface` on the interface with its subnet. If there is none, it stays on its configured
     /// interface, with a warning. `networks`: see [`interface_near`].
-    pub fn find_interfaces(&mut self, networks: &[(String, IpNet)]) {
+    pub(crate) fn find_interfaces(&mut self, networks: &[(String, IpNet)]) {
         if self.node.role == Role::Witness {
             return;
         }

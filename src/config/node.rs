@@ -45,7 +45,7 @@ pub enum Seed {
 impl Seed {
     /// `None`: it is a name.
     #[must_use]
-    pub fn address(&self) -> Option<SocketAddr> {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
         match self {
             Seed::Address(address) => Some(*address),
             Seed::Name(..) => None,

@@ -34,19 +34,19 @@ impl Placement {
     }
 
     /// The names in `checks` and `role`.
-    pub fn named_checks(&self) -> impl Iterator<Item = &String> {
+    pub(crate) fn named_checks(&self) -> impl Iterator<Item = &String> {
         self.checks.iter().flatten().map(|track| &track.check).chain(&self.role)
     }
 
     /// Whether `only` lets the node with this name own the VIP.
     #[must_use]
-    pub fn allows(&self, node: &str) -> bool {
+    pub(crate) fn allows(&self, node: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|name| name == node)
     }
 
     /// Whether the check with this name counts for the VIP, if it is not the role of another one.
     #[must_use]
-    pub fn counts(&self, check: &str) -> bool {
+    pub(crate) fn counts(&self, check: &str) -> bool {
         self.counts_all_checks() || self.named_checks().any(|named| named == check)
     }
 
@@ -59,13 +59,13 @@ impl Placement {
 impl Config {
     /// Whether the check with this name is the role of a VIP.
     #[must_use]
-    pub fn is_role(&self, check: &str) -> bool {
+    pub(crate) fn is_role(&self, check: &str) -> bool {
         self.vips.iter().any(|vip| vip.placement.role.as_deref() == Some(check))
     }
 
     /// The VIP's `checks`. A VIP that BGP announces always depends on the BGP connection, so that check is added.
     #[must_use]
-    pub fn checks_of(&self, vip: &Vip) -> Option<Vec<Track>> {
+    pub(crate) fn checks_of(&self, vip: &Vip) -> Option<Vec<Track>> {
         let placement = &vip.placement;
         let mut tracks = placement.checks.clone();
         if vip.announce != Announce::Bgp || placement.counts_all_checks() {
@@ -86,7 +86,7 @@ impl Config {
 
     /// Whether each check that counts for a VIP has a weight, so that none can put this node in fault. The number in a file can, whatever its weight.
     #[must_use]
-    pub fn has_only_weights(&self) -> bool {
+    pub(crate) fn has_only_weights(&self) -> bool {
         for vip in &self.vips {
             for check in self.checks.iter().filter(|check| vip.placement.counts(&check.name)) {
                 let track = vip.placement.checks.iter().flatten().find(|track| track.check == check.name);
@@ -122,7 +122,7 @@ impl Config {
     /// Whether no check of the kind `nginx` counts for the VIP. A node without such a check, such as a witness, assumes
     /// that other nodes have one with the default name.
     #[must_use]
-    pub fn ignores_nginx(&self, vip: &Vip) -> bool {
+    pub(crate) fn ignores_nginx(&self, vip: &Vip) -> bool {
         let own = self.checks.iter().filter(|check| matches!(check.kind, Kind::Nginx(_)));
         let mut names: Vec<&str> = own.map(|check| check.name.as_str()).collect();
         if names.is_empty() {
@@ -137,7 +137,7 @@ impl Config {
 
     /// Warnings about checks that VIPs name: those that this node lacks, and roles that can pass without a result.
     #[must_use]
-    pub fn named_checks_advice(&self) -> Vec<String> {
+    pub(crate) fn named_checks_advice(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.node.role == Role::Witness {
             return warnings;

@@ -25,7 +25,7 @@ const MIN_LEASE_FOR_DEFAULT: Duration = Duration::from_millis(500);
 impl Config {
     /// Whether one of this node's checks of a proxy counts for the VIP, or the nodes balance it.
     #[must_use]
-    pub fn is_proxy(&self, vip: &Vip) -> bool {
+    pub(crate) fn is_proxy(&self, vip: &Vip) -> bool {
         !vip.balance.is_empty() || self.has_check_of_proxy(vip)
     }
 
@@ -36,7 +36,7 @@ impl Config {
 
     /// For how long a previous owner finishes the VIP's connections.
     #[must_use]
-    pub fn finish(&self, vip: &Vip) -> Duration {
+    pub(crate) fn finish(&self, vip: &Vip) -> Duration {
         match vip.finish {
             _ if self.never_finishes => Duration::ZERO,
             Some(time) => time,
@@ -55,7 +55,7 @@ impl Config {
 
     /// For how long the connections of a silent owner are not reset. Zero unless that host could finish them on its return.
     #[must_use]
-    pub fn reset_delay(&self, vip: &Vip) -> Duration {
+    pub(crate) fn reset_delay(&self, vip: &Vip) -> Duration {
         if self.why_no_reset_delay(vip).is_some() {
             return Duration::ZERO;
         }
@@ -66,7 +66,7 @@ impl Config {
 
     /// Why the VIP has no `reset_delay`, whatever its key says. `None`: it can have one.
     #[must_use]
-    pub fn why_no_reset_delay(&self, vip: &Vip) -> Option<&'static str> {
+    pub(crate) fn why_no_reset_delay(&self, vip: &Vip) -> Option<&'static str> {
         let interface = vip.interface.as_deref();
         if vip.placement.role.is_some() {
             Some("it has a role")

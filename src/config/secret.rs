@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 /// Shown in place of a secret.
-pub const HIDDEN: &str = "(hidden)";
+pub(crate) const HIDDEN: &str = "(hidden)";
 /// A shorter part of a secret is only hidden as a whole word, because many harmless words contain it.
 const MIN_PART: usize = 4;
 /// A word is hidden if it shares this number of consecutive bytes with a secret. Servers shorten what they quote.
@@ -72,14 +72,14 @@ pub(super) fn has_url_or_login(text: &str) -> bool {
 
 /// The program of a command line, for a message. Any argument may be a secret.
 #[must_use]
-pub fn shown_command(words: &[String]) -> &str {
+pub(crate) fn shown_command(words: &[String]) -> &str {
     words.first().map_or("", String::as_str)
 }
 
 /// A program's output without the arguments that it repeats. Paths, URLs, addresses, ports and the names of options stay,
 /// because they explain a failure.
 #[must_use]
-pub fn without_arguments(output: &str, words: &[String]) -> String {
+pub(crate) fn without_arguments(output: &str, words: &[String]) -> String {
     let mut hidden = Vec::new();
     for word in words.iter().skip(1) {
         let value = match word.strip_prefix("--") {
@@ -103,7 +103,7 @@ pub fn without_arguments(output: &str, words: &[String]) -> String {
 /// Hides secrets in the answer of a server or program that got them. It compares words, because an answer may quote
 /// only a part of a secret, or escape its punctuation.
 #[derive(Debug, Default)]
-pub struct Filter {
+pub(crate) struct Filter {
     /// The runs of letters and digits in the secrets, in lower case.
     parts: Vec<Secret>,
 }
@@ -111,7 +111,7 @@ pub struct Filter {
 impl Filter {
     /// For the URLs in a command line, and the values of options such as `--token`.
     #[must_use]
-    pub fn of_command(words: &[String]) -> Filter {
+    pub(crate) fn of_command(words: &[String]) -> Filter {
         let mut filter = Filter::default();
         let mut previous = "";
         for word in words.iter().flat_map(|word| word.split_whitespace()) {
@@ -132,13 +132,13 @@ impl Filter {
         filter
     }
 
-    pub fn add(&mut self, secret: &str) {
+    pub(crate) fn add(&mut self, secret: &str) {
         let parts = secret.split(is_separator).filter(|part| !part.is_empty());
         self.parts.extend(parts.map(|part| Secret(part.to_lowercase())));
     }
 
     /// Adds the path and the query of a URL, as written and decoded. The names in the query are not secret.
-    pub fn add_path(&mut self, path: &str) {
+    pub(crate) fn add_path(&mut self, path: &str) {
         let (page, query) = path.split_once('?').unwrap_or((path, ""));
         let values = query.split('&').map(|pair| {
             // A token in Base64 can end with `=`.
@@ -155,7 +155,7 @@ impl Filter {
 
     /// The text with [`HIDDEN`] in place of each word that reveals a part of a secret.
     #[must_use]
-    pub fn apply(&self, text: &str) -> String {
+    pub(crate) fn apply(&self, text: &str) -> String {
         let mut shown = String::new();
         for piece in text.split_inclusive(is_separator) {
             let word = piece.trim_end_matches(is_separator);

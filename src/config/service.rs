@@ -68,7 +68,7 @@ pub struct Ipvs {
 
 impl Scheduling {
     /// The names of the flags, and their bits in linux/ip_vs.h.
-    pub const FLAGS: [(&str, u32); 4] =
+    pub(crate) const FLAGS: [(&str, u32); 4] =
         [("one-packet", 0x4), ("fallback", 0x8), ("port", 0x10), ("flag-3", 0x20)];
 }
 
@@ -76,7 +76,7 @@ impl Server {
     /// The server's address and port for one target of its service. `None`: the target is of the other family, and only a tunnel could
     /// change that.
     #[must_use]
-    pub fn address_for(&self, target: Target) -> Option<SocketAddr> {
+    pub(crate) fn address_for(&self, target: Target) -> Option<SocketAddr> {
         let port = match (self.address.port(), target.socket()) {
             (0, Some(socket)) => socket.port(),
             (port, _) => port,

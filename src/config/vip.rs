@@ -66,19 +66,19 @@ pub struct Vip {
 impl Vip {
     /// The interface that the addresses are installed on: the one with the virtual MAC, if there is one.
     #[must_use]
-    pub fn address_interface(&self) -> Option<&str> {
+    pub(crate) fn address_interface(&self) -> Option<&str> {
         self.virtual_mac.as_ref().map(|own| own.interface.as_str()).or(self.interface.as_deref())
     }
 
     /// The interface of one address, ignoring a virtual MAC: its own, or that of the VIP.
     #[must_use]
-    pub fn link_of<'a>(&'a self, address: &'a Address) -> Option<&'a str> {
+    pub(crate) fn link_of<'a>(&'a self, address: &'a Address) -> Option<&'a str> {
         address.interface.as_deref().or(self.interface.as_deref())
     }
 
     /// Whether programs may advertise the prefix of this IPv6 address, with its lifetime.
     #[must_use]
-    pub fn shows_ipv6_prefix(&self, address: &Address) -> bool {
+    pub(crate) fn shows_ipv6_prefix(&self, address: &Address) -> bool {
         self.real_prefix
             && address.ip().is_ipv6()
             && address.net.prefix_len() < 128
@@ -86,12 +86,12 @@ impl Vip {
     }
 
     /// All addresses that move together, including the excluded ones.
-    pub fn all(&self) -> impl Iterator<Item = &Address> {
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Address> {
         self.addresses.iter().chain(&self.excluded)
     }
 
     /// The services that `balance` stands for.
-    pub fn balanced(&self) -> impl Iterator<Item = Target> {
+    pub(crate) fn balanced(&self) -> impl Iterator<Item = Target> {
         let sockets =
             self.ips().flat_map(|ip| self.balance.iter().map(move |port| SocketAddr::new(ip, *port)));
         sockets.map(|socket| Target::Socket(Protocol::Tcp, socket))
@@ -104,12 +104,12 @@ impl Vip {
 
     /// Whether there is an IPv6 address, apart from the excluded ones.
     #[must_use]
-    pub fn is_ipv6(&self) -> bool {
+    pub(crate) fn is_ipv6(&self) -> bool {
         self.ips().any(|ip| ip.is_ipv6())
     }
 
     #[must_use]
-    pub fn addr_ids(&self) -> Vec<AddrId> {
+    pub(crate) fn addr_ids(&self) -> Vec<AddrId> {
         self.ips().map(AddrId::of).collect()
     }
 }
@@ -126,14 +126,14 @@ pub struct Address {
 
 /// Whether it is an IPv6 address that only has a meaning on its link.
 #[must_use]
-pub fn is_link_local(ip: IpAddr) -> bool {
+pub(crate) fn is_link_local(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
 impl Address {
     /// See [`is_link_local`].
     #[must_use]
-    pub fn is_link_local(&self) -> bool {
+    pub(crate) fn is_link_local(&self) -> bool {
         is_link_local(self.ip())
     }
 
@@ -144,7 +144,7 @@ impl Address {
 
     /// Whether it has `dev` or a label.
     #[must_use]
-    pub fn is_placed(&self) -> bool {
+    pub(crate) fn is_placed(&self) -> bool {
         self.interface.is_some() || self.label.is_some()
     }
 }

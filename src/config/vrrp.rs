@@ -98,7 +98,7 @@ impl Vrrp {
 
     /// The name that notify programs get: without the end by which it differs from the name of a VIP.
     #[must_use]
-    pub fn instance_name(&self) -> &str {
+    pub(crate) fn instance_name(&self) -> &str {
         let name = self.vip.name.as_str();
         name.strip_suffix(ROUTER_END).filter(|_| self.part_of.is_some()).unwrap_or(name)
     }
@@ -106,13 +106,13 @@ impl Vrrp {
     /// Whether `next` sends its adverts on the same interface and by the same protocol, so that this virtual router can
     /// continue as `next` after a reload.
     #[must_use]
-    pub fn can_continue_as(&self, next: &Vrrp) -> bool {
+    pub(crate) fn can_continue_as(&self, next: &Vrrp) -> bool {
         self.vip.interface == next.vip.interface && self.is_ipv6() == next.is_ipv6()
     }
 
     /// Whether the addresses that `next` also has can stay as they are: with the same MAC address, interface and label.
     #[must_use]
-    pub fn keeps_addresses(&self, next: &Vrrp) -> bool {
+    pub(crate) fn keeps_addresses(&self, next: &Vrrp) -> bool {
         let (old, new) = (&self.vip, &next.vip);
         let is_same =
             |address: &Address| new.all().all(|other| other.ip() != address.ip() || other == address);

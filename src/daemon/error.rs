@@ -11,7 +11,7 @@ use crate::io::sys::netlink::macvlan::MacvlanError;
 use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
-pub enum DaemonError {
+pub(crate) enum DaemonError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     #[error(transparent)]

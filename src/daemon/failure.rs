@@ -24,13 +24,13 @@ pub(super) fn store(socket: &Path, error: &DaemonError) {
     let _ = file.and_then(|mut file| file.write_all(error.to_string().as_bytes()));
 }
 
-pub fn forget(socket: &Path) {
+pub(crate) fn forget(socket: &Path) {
     let _ = fs::remove_file(path_for(socket));
 }
 
 /// The error of the last daemon with this socket, and its age. `None`: it has started.
 #[must_use]
-pub fn load(socket: &Path) -> Option<(String, Duration)> {
+pub(crate) fn load(socket: &Path) -> Option<(String, Duration)> {
     let path = path_for(socket);
     let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
     Some((fs::read_to_string(path).ok()?, age))

@@ -31,22 +31,21 @@ pub(crate) mod cluster;
 mod control;
 pub(crate) mod core;
 mod error;
-pub mod failure;
+pub(crate) mod failure;
 mod handles;
-pub mod keepalived;
+pub(crate) mod keepalived;
 mod options;
 mod proxy_units;
 pub(crate) mod report;
-pub mod settings;
-pub mod start;
+pub(crate) mod settings;
+pub(crate) mod start;
 mod state_writer;
 mod workers;
 
-pub use self::core::executor;
 use self::core::lateness;
 use self::core::queues::QueueSender;
-pub use self::error::DaemonError;
-pub use self::options::{End, Options};
+pub(crate) use self::error::DaemonError;
+pub(crate) use self::options::{End, Options};
 use self::start::Start;
 use crate::config::Config;
 use crate::io::cluster::quic::Transport;
@@ -81,12 +80,7 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(0xffff_ffff);
 /// # Errors
 /// If it cannot start, for example because of the configuration, a missing capability or a second daemon; or if one of
 /// its threads fails.
-pub fn run(options: Options) -> Result<(), DaemonError> {
-    run_to_end(options).map(drop)
-}
-
-/// Like [`run`], and returns how the daemon has ended.
-pub fn run_to_end(options: Options) -> Result<End, DaemonError> {
+pub(crate) fn run(options: Options) -> Result<End, DaemonError> {
     let runtime = background_runtime()?;
     let socket = options.socket.clone();
     let result = runtime.block_on(async {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 /// The arguments of `haclusterd run`.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub(crate) struct Options {
     pub config: Source,
     pub state_dir: PathBuf,
     /// Path of the control socket.
@@ -23,7 +23,7 @@ impl Options {
 
 /// How the daemon has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum End {
+pub(crate) enum End {
     Stopped,
     /// It has left its VIPs to the next process.
     Restarted,

@@ -53,7 +53,7 @@ pub(super) struct Start {
 
 /// The configuration of a node, with the cluster settings that it uses.
 #[derive(Debug)]
-pub struct Configured {
+pub(crate) struct Configured {
     pub config: Config,
     /// Warnings, each with a remedy.
     pub advice: Vec<String>,
@@ -69,7 +69,7 @@ pub struct Configured {
 
 /// All that a start reads.
 #[derive(Debug)]
-pub struct Files {
+pub(crate) struct Files {
     pub configured: Configured,
     identity: Identity,
     cluster: StoredCluster,
@@ -84,7 +84,7 @@ impl Configured {
     ///
     /// # Errors
     /// If the configuration has mistakes, or does not fit the cluster settings.
-    pub fn read(source: &Source, state_dir: &Path) -> Result<Configured, ConfigError> {
+    pub(crate) fn read(source: &Source, state_dir: &Path) -> Result<Configured, ConfigError> {
         let file = source.text()?;
         let mut settings = state::load_settings(state_dir);
         let stored = state::applied::load(state_dir);
@@ -140,7 +140,7 @@ impl Configured {
 
     /// Whether `[cluster]` and `[[vip]]` of the file are as this node has last applied them.
     #[must_use]
-    pub fn is_applied(&self) -> bool {
+    pub(crate) fn is_applied(&self) -> bool {
         self.applied.shared == Shared::extract(&self.file)
     }
 
@@ -148,7 +148,7 @@ impl Configured {
     ///
     /// # Errors
     /// If a VIP would lose its owner.
-    pub fn judge(&self, trial: &Trial) -> Result<(), String> {
+    pub(crate) fn judge(&self, trial: &Trial) -> Result<(), String> {
         let Some(Ok(edited)) = &self.edited else {
             return self.judge_host_keys(trial);
         };
@@ -159,7 +159,7 @@ impl Configured {
     ///
     /// # Errors
     /// If a VIP would lose its owner.
-    pub fn judge_host_keys(&self, trial: &Trial) -> Result<(), String> {
+    pub(crate) fn judge_host_keys(&self, trial: &Trial) -> Result<(), String> {
         if self.file.is_empty() {
             return Ok(());
         }
@@ -168,7 +168,7 @@ impl Configured {
 
     /// Why the cluster would refuse the edit of the file, judged by the stored cluster document.
     #[must_use]
-    pub fn refusal_of_cluster(&self, state_dir: &Path) -> Option<String> {
+    pub(crate) fn refusal_of_cluster(&self, state_dir: &Path) -> Option<String> {
         let edited = self.edited.as_ref()?.as_ref().ok()?;
         let document = state::load_cluster(state_dir).ok()?.newest.document;
         let members =
@@ -193,7 +193,7 @@ impl Files {
     ///
     /// # Errors
     /// Why the daemon would not start with these files.
-    pub fn read(options: &Options) -> Result<Files, DaemonError> {
+    pub(crate) fn read(options: &Options) -> Result<Files, DaemonError> {
         let dir = &options.state_dir;
         let configured = Configured::read(&options.config, dir);
         if let Err(error @ ConfigError::Unreadable { .. }) = configured {
@@ -220,7 +220,7 @@ impl Files {
 
     /// What an operator must know before the next start, apart from the advice about the configuration.
     #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let unreadable = self.unreadable.iter().map(ToString::to_string);
         let saved_state = self.saved_state.as_ref().err().map(cannot_resume);
         self.migration.iter().flat_map(Migration::warnings).chain(unreadable).chain(saved_state).collect()
@@ -229,7 +229,7 @@ impl Files {
 
 impl Start {
     /// Reads all files, migrates them if necessary, and notes this start in them.
-    pub fn prepare(options: Options) -> Result<Start, DaemonError> {
+    pub(crate) fn prepare(options: Options) -> Result<Start, DaemonError> {
         side_files::remove_surplus_copies(&options.state_dir);
         state::rejoined::adopt(&options.state_dir)?;
         let Files { configured, identity, cluster, migration, unreadable, saved_state } =

@@ -25,7 +25,7 @@ pub(super) struct StateWriter(mpsc::Sender<Job>);
 
 impl StateWriter {
     /// Starts the task that writes. It ends with the runtime.
-    pub fn start(dir: PathBuf) -> StateWriter {
+    pub(crate) fn start(dir: PathBuf) -> StateWriter {
         let (sender, jobs) = mpsc::channel(QUEUE);
         tokio::spawn(run(dir, jobs));
         StateWriter(sender)
@@ -33,7 +33,7 @@ impl StateWriter {
 
     /// Queues `write`, which stores `what` in the directory. A failed write is repeated until it succeeds, or until a newer write of
     /// `what` replaces it.
-    pub fn store(
+    pub(crate) fn store(
         &self,
         what: &'static str,
         write: impl Fn(&Path) -> Result<(), StateError> + Send + Sync + 'static,
@@ -44,7 +44,7 @@ impl StateWriter {
     }
 
     /// Waits until all earlier writes were tried, and those that had failed once more.
-    pub async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         let (sender, done) = oneshot::channel();
         let _ = self.0.send(Job::Flush(sender)).await;
         let _ = done.await;

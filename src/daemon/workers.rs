@@ -32,7 +32,7 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    pub fn start(
+    pub(crate) fn start(
         config: &Config,
         node: &Handles,
         hooks: Hooks,
@@ -68,18 +68,18 @@ impl Workers {
         }
     }
 
-    pub fn reconfigure(&mut self, config: &Config) {
+    pub(crate) fn reconfigure(&mut self, config: &Config) {
         checks::allow_listening_on_vips(config, &self.state_dir);
         self.checks.update(config, &self.report);
         self.web.update(config.web.as_ref(), &self.view);
     }
 
-    pub fn checks(&mut self) -> &mut checks::Running {
+    pub(crate) fn checks(&mut self) -> &mut checks::Running {
         &mut self.checks
     }
 
     /// Tells the core thread which ports other nodes may test, and which ones serve HTTP, if that has changed.
-    pub fn port_changes(&mut self, config: &Config) -> Vec<ToCore> {
+    pub(crate) fn port_changes(&mut self, config: &Config) -> Vec<ToCore> {
         let mut endpoints = self.checks.nginx_endpoints();
         let mut sockets = local::sockets(config, &endpoints);
 
@@ -108,17 +108,17 @@ impl Workers {
     }
 
     /// Gives the hooks the configuration that the core thread has applied.
-    pub fn reconfigure_hooks(&self, config: Box<Config>) {
+    pub(crate) fn reconfigure_hooks(&self, config: Box<Config>) {
         self.hooks.reconfigure(config);
     }
 
     /// Runs the hooks for this change.
-    pub fn notify(&self, change: Box<StateChange>) {
+    pub(crate) fn notify(&self, change: Box<StateChange>) {
         self.hooks.changed(change);
     }
 
     /// Waits for the last hooks.
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         self.hooks.stop().await;
     }
 }

@@ -26,7 +26,7 @@
 //! | `inputs`, `adverts/`, `reach/port_tests`, `voting/updates`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
 //! | `document/`, [`alerts`] | the cluster document and alerts; independent of [`Engine`] |
 
-#![warn(missing_docs)]
+#![warn(missing_docs, unreachable_pub)]
 
 pub mod addresses;
 mod adverts;
@@ -51,14 +51,13 @@ mod voting;
 pub mod vrrp;
 
 pub use addresses::acks;
-pub use command::{restart, voter_requests};
+pub use command::restart;
 pub use document::{consensus, founding, membership};
-pub use election::{candidacy, lease, owner, peers, terms, voter, voters};
+pub use election::{owner, peers, terms, voters};
 pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
-pub use node::{health, hold_down, pool};
-pub use text::reason;
+pub use node::{health, pool};
 pub use time::SELF_LEASE;
-pub use vip::{address_probe, cloud_calls};
+pub use vip::cloud_calls;
 pub use vrrp::routers;
 
 use adverts::pace::Pacing;

@@ -2,13 +2,13 @@
 //! events to it, but decide nothing themselves.
 
 pub mod api;
-pub mod balance;
+pub(crate) mod balance;
 pub mod checks;
-pub mod cloud;
+pub(crate) mod cloud;
 pub mod cluster;
 pub mod fence;
 pub mod finishing;
-pub mod hooks;
+pub(crate) mod hooks;
 pub mod host;
 pub mod sys;
 pub mod vrrp;
@@ -21,7 +21,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// Receives an input for the engine. It must not block.
-pub type Inputs = Arc<dyn Fn(Input) + Send + Sync>;
+pub(crate) type Inputs = Arc<dyn Fn(Input) + Send + Sync>;
 
 /// A type whose values keep the same open descriptor until they are dropped.
 pub(crate) trait StableDescriptor: AsFd + AsRawFd {}

@@ -16,7 +16,7 @@
 //! `recorder` writes a journal while the daemon runs, `replay` runs an engine with its inputs. `records`
 //! reads the lines of any schema, for journals that this engine cannot take.
 
-#![warn(missing_docs)]
+#![warn(missing_docs, unreachable_pub)]
 
 mod old_builds;
 mod recorder;
@@ -43,8 +43,6 @@ use std::sync::Arc;
 
 /// Version of the format. Raise it when a line changes its meaning. `records.rs` says what must stay.
 pub const SCHEMA: u32 = 7;
-/// Version of this crate. The version of the program also names its commit.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Maximum size of a journal in bytes. With three nodes, that is about half an hour.
 const MAX_BYTES: u64 = 64 * 1024 * 1024;
 /// Maximum length of a line in bytes. The longest lines contain a configuration: about 400 KiB with 1,024 VIPs.
@@ -189,7 +187,7 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// The same as for [`Writer::step`].
-    pub fn gap(&mut self, lost: u64) -> io::Result<()> {
+    pub(crate) fn gap(&mut self, lost: u64) -> io::Result<()> {
         self.line(&Line::Gap { lost })
     }
 
@@ -197,7 +195,7 @@ impl<W: Write> Writer<W> {
     ///
     /// # Errors
     /// If the journal cannot be written.
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.out.flush()
     }
 

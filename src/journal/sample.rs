@@ -14,8 +14,8 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::time::Duration;
 
-pub const STARTED: Instant = Instant::from_micros(81_234_567);
-pub const WEB: VipId = VipId(u64::MAX);
+pub(crate) const STARTED: Instant = Instant::from_micros(81_234_567);
+pub(crate) const WEB: VipId = VipId(u64::MAX);
 const NODE: NodeId = NodeId([0xab; 16]);
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -36,7 +36,7 @@ fn config() -> Config {
     }
 }
 
-pub fn header() -> Header {
+pub(crate) fn header() -> Header {
     Header::new(config(), Some(VoterSet::first(CLUSTER, NODE)), ResumeState::default(), STARTED)
 }
 

@@ -27,7 +27,7 @@ const TABLE: &[(&str, Form)] = &[
     ("checker", OptionalWords),
 ];
 
-pub fn check(statement: &Statement, findings: &mut Findings) {
+pub(crate) fn check(statement: &Statement, findings: &mut Findings) {
     let mut settings = Settings::new();
     for inner in statement.inner() {
         setting(&mut settings, "bfd_instance", &[TABLE], inner, findings);

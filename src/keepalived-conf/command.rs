@@ -2,7 +2,7 @@
 
 /// Returns the program and its arguments. Empty if the text has no words. `None`: a quotation mark or the character after a backslash is
 /// missing.
-pub fn split(text: &str) -> Option<Vec<String>> {
+pub(crate) fn split(text: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut chars = text.chars().peekable();
     while let Some(c) = chars.next() {
@@ -26,10 +26,10 @@ pub fn split(text: &str) -> Option<Vec<String>> {
     quote.is_none().then_some(words)
 }
 
-pub type Chars<'t> = std::iter::Peekable<std::str::Chars<'t>>;
+pub(crate) type Chars<'t> = std::iter::Peekable<std::str::Chars<'t>>;
 
 /// The character after a backslash, as in `\n`, `\101`, `\x41` and `\cA`. Other characters mean themselves.
-pub fn escape(chars: &mut Chars<'_>) -> Option<char> {
+pub(crate) fn escape(chars: &mut Chars<'_>) -> Option<char> {
     let c = chars.next()?;
     let value = match c {
         'a' => '\x07',

@@ -8,7 +8,7 @@ use crate::value::{boolean, text};
 const MAX_TYPOS: usize = 2;
 
 /// Why a keyword is not translated.
-pub enum Reason {
+pub(crate) enum Reason {
     /// haclusterd does not need it. With an explanation.
     NotNeeded(&'static str),
     /// haclusterd has no equivalent. With a remedy.
@@ -19,7 +19,7 @@ pub enum Reason {
 use Reason::{NoEquivalent, NotNeeded, Obsolete};
 
 /// The keywords of a kind of block, or of the top level of the file.
-pub struct Level {
+pub(crate) struct Level {
     pub name: &'static str,
     /// Keywords that are translated.
     pub keywords: &'static [&'static str],
@@ -36,11 +36,11 @@ const ANNOUNCES: Reason = NotNeeded("a new master announces each address ten tim
 const SNMP: Reason = NoEquivalent("use `haclusterd status -o json` instead");
 const DBUS: Reason = NoEquivalent("use the command line, for example `haclusterd status -o json`");
 const FIREWALL: Reason = NotNeeded("haclusterd has its own nftables table");
-pub const INSTEAD_OF_BFD: &str = "watch the uplink with a vrrp_script that runs ping";
+pub(crate) const INSTEAD_OF_BFD: &str = "watch the uplink with a vrrp_script that runs ping";
 const BFD: Reason = NoEquivalent(INSTEAD_OF_BFD);
 const STATUS: Reason = NotNeeded("`haclusterd status -o json` needs no file");
 
-pub const ROOT: Level = Level {
+pub(crate) const ROOT: Level = Level {
     name: "the file",
     keywords: &[
         "global_defs",
@@ -78,7 +78,7 @@ pub const ROOT: Level = Level {
     ],
 };
 
-pub const GLOBAL: Level = Level {
+pub(crate) const GLOBAL: Level = Level {
     name: "global_defs",
     keywords: &[
         "router_id",
@@ -246,7 +246,7 @@ pub const GLOBAL: Level = Level {
     ],
 };
 
-pub const INSTANCE: Level = Level {
+pub(crate) const INSTANCE: Level = Level {
     name: "vrrp_instance",
     keywords: &[
         "state",
@@ -339,10 +339,10 @@ pub const INSTANCE: Level = Level {
     ],
 };
 
-pub const AUTHENTICATION: Level =
+pub(crate) const AUTHENTICATION: Level =
     Level { name: "authentication", keywords: &["auth_type", "auth_pass"], untranslated: &[] };
 
-pub const GROUP: Level = Level {
+pub(crate) const GROUP: Level = Level {
     name: "vrrp_sync_group",
     keywords: &[
         "group",
@@ -366,13 +366,13 @@ pub const GROUP: Level = Level {
     ],
 };
 
-pub const SCRIPT: Level = Level {
+pub(crate) const SCRIPT: Level = Level {
     name: "vrrp_script",
     keywords: &["script", "interval", "timeout", "weight", "rise", "fall", "user", "init_fail"],
     untranslated: &[],
 };
 
-pub const PROCESS_LEVEL: Level = Level {
+pub(crate) const PROCESS_LEVEL: Level = Level {
     name: "vrrp_track_process",
     keywords: &[
         "process",
@@ -388,7 +388,7 @@ pub const PROCESS_LEVEL: Level = Level {
     untranslated: &[],
 };
 
-pub const FILE: Level =
+pub(crate) const FILE: Level =
     Level { name: "track_file", keywords: &["file", "weight", "init_file"], untranslated: &[] };
 
 /// Untranslated keywords whose value must be on or off.
@@ -429,7 +429,7 @@ const WITH_VALUE: [&str; 22] = [
 ];
 
 /// Reports a keyword that is not translated, or is unknown.
-pub fn report_untranslated(level: &Level, statement: &Statement, findings: &mut Findings) {
+pub(crate) fn report_untranslated(level: &Level, statement: &Statement, findings: &mut Findings) {
     let key = statement.key.as_str();
     if BOOLEANS.contains(&key) {
         boolean(findings, statement);
@@ -493,12 +493,12 @@ const LISTS: [&str; 14] = [
     "track_bfd",
 ];
 
-pub fn is_list(key: &str) -> bool {
+pub(crate) fn is_list(key: &str) -> bool {
     LISTS.contains(&key)
 }
 
 /// Reports a missing or superfluous block. Returns false if the statement cannot be used because its block is missing.
-pub fn check_block(statement: &Statement, needs_block: bool, findings: &mut Findings) -> bool {
+pub(crate) fn check_block(statement: &Statement, needs_block: bool, findings: &mut Findings) -> bool {
     let is_list = needs_block && is_list(&statement.key);
     if let (true, Some(word)) = (is_list, statement.arg(0)) {
         let what = format!("{word} is ignored: {} has no name", statement.key);

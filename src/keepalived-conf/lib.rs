@@ -40,7 +40,7 @@
 //! Each step limits its time and memory, so that no file can exhaust them: there are limits for files, lines, lengths,
 //! nesting and findings.
 #![forbid(unsafe_code)]
-#![warn(missing_docs)]
+#![warn(missing_docs, unreachable_pub)]
 
 mod bfd;
 mod command;

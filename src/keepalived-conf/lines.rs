@@ -23,7 +23,7 @@ const MAX_DEPTH: usize = 16;
 const MAX_SEQUENCE: i64 = 1 << 16;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Line {
+pub(crate) enum Line {
     Comment(String),
     Code { at: At, text: String },
 }
@@ -48,7 +48,11 @@ struct Expansion<'f> {
 }
 
 /// Expands the lines of the main file and of all files that it includes.
-pub fn expand((mut reader, raw): (Reader, Vec<RawLine>), id: &str, findings: &mut Findings) -> Vec<Line> {
+pub(crate) fn expand(
+    (mut reader, raw): (Reader, Vec<RawLine>),
+    id: &str,
+    findings: &mut Findings,
+) -> Vec<Line> {
     let definitions = HashMap::from([("_INSTANCE", id), ("_HASH", "#"), ("_BANG", "!")]);
     let definitions = definitions.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let mut expansion =
@@ -101,11 +105,11 @@ fn definition(text: &str) -> Option<(&str, &str)> {
 }
 
 /// White space as in C: not the no-break space.
-pub fn is_space(c: char) -> bool {
+pub(crate) fn is_space(c: char) -> bool {
     c.is_ascii_whitespace() || c == '\x0b'
 }
 
-pub fn trim(text: &str) -> &str {
+pub(crate) fn trim(text: &str) -> &str {
     text.trim_matches(is_space)
 }
 

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 
 /// What the value of a keyword must look like.
 #[derive(Debug, Clone, Copy)]
-pub enum Form {
+pub(crate) enum Form {
     /// A number between these two.
     Number(i64, i64),
     /// A time between these two, in seconds. In a `bfd_instance`, in milliseconds.
@@ -174,7 +174,7 @@ const CHECKERS: &[(&str, Table, bool)] = &[
 ];
 
 /// Parses a `virtual_server`. `None`: its address is invalid, which is reported.
-pub fn server(s: &Statement, findings: &mut Findings) -> Option<VirtualServer> {
+pub(crate) fn server(s: &Statement, findings: &mut Findings) -> Option<VirtualServer> {
     let target = target(s, findings)?;
     let mut server =
         VirtualServer { at: s.at.clone(), target, settings: Settings::new(), real_servers: Vec::new() };
@@ -235,7 +235,7 @@ fn report_unused(server: &VirtualServer, s: &Statement, findings: &mut Findings)
 }
 
 /// Reports servers with another port than `port`, the one of the virtual server. Only NAT can change ports.
-pub fn check_ports(server: &VirtualServer, port: u16, findings: &mut Findings) {
+pub(crate) fn check_ports(server: &VirtualServer, port: u16, findings: &mut Findings) {
     if port == 0 && !server.settings.contains_key("persistence_timeout") {
         let remedy = "write a port, or persistence_timeout, which keepalived sets";
         findings.add(Kind::Invalid, &server.at, "the virtual server has no port", remedy);
@@ -265,7 +265,7 @@ pub fn check_ports(server: &VirtualServer, port: u16, findings: &mut Findings) {
 }
 
 /// The ports of the members of a group. Port 0: none is given.
-pub fn ports(group: &ServerGroup) -> impl Iterator<Item = u16> {
+pub(crate) fn ports(group: &ServerGroup) -> impl Iterator<Item = u16> {
     let port = |member: &String| member.split(' ').nth(1).map_or(Some(0), |port| port.parse().ok());
     group.members.iter().filter(|member| !member.starts_with("fwmark")).filter_map(port)
 }
@@ -362,7 +362,7 @@ fn checker(
 }
 
 /// Parses a statement in a block of the kind `level`, whose keywords are in `tables`. Stores its value in `settings`.
-pub fn setting(
+pub(crate) fn setting(
     settings: &mut Settings,
     level: &'static str,
     tables: &[Table],
@@ -450,7 +450,7 @@ fn value(form: Form, s: &Statement, findings: &mut Findings) -> Option<Value> {
 }
 
 /// Parses `lvs_timeouts` and `lvs_sync_daemon` of `global_defs`.
-pub fn global(global: &mut Global, s: &Statement, findings: &mut Findings) {
+pub(crate) fn global(global: &mut Global, s: &Statement, findings: &mut Findings) {
     let after = |name: &str| s.args.iter().position(|word| word.text == name).and_then(|at| s.arg(at + 1));
     if s.key == "lvs_timeouts" {
         global.lvs_timeouts = ["tcp", "tcpfin", "udp"].map(|name| after(name)?.parse().ok());
@@ -467,7 +467,7 @@ pub fn global(global: &mut Global, s: &Statement, findings: &mut Findings) {
 }
 
 /// Parses a `virtual_server_group`. `None`: it has no name, which is reported. Invalid members are reported and left out.
-pub fn group(s: &Statement, findings: &mut Findings) -> Option<ServerGroup> {
+pub(crate) fn group(s: &Statement, findings: &mut Findings) -> Option<ServerGroup> {
     let name = text(findings, s)?.to_owned();
     let is_member = |line: &Statement| {
         let first = line.key.split(['-', '/']).next().unwrap_or_default();

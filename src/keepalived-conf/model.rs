@@ -479,7 +479,7 @@ impl Model {
 
 impl VirtualServer {
     /// The programs of the virtual server, of its real servers and of their checks.
-    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &Command> {
         let checks =
             self.real_servers.iter().flat_map(|real| &real.checkers).map(|checker| &checker.settings);
         let all = self.real_servers.iter().map(|real| &real.settings).chain(checks).chain([&self.settings]);

@@ -15,7 +15,7 @@ const MAX_LINE: usize = 1023;
 
 /// A line, before conditions and definitions are expanded.
 #[derive(Debug, Clone)]
-pub struct RawLine {
+pub(crate) struct RawLine {
     pub at: At,
     /// The line without its comment.
     pub code: String,
@@ -39,7 +39,7 @@ struct Strict {
 }
 
 /// Reads files, and counts them to keep the limits.
-pub struct Reader {
+pub(crate) struct Reader {
     /// False: lines with `include` are ordinary lines.
     includes: bool,
     files: usize,
@@ -48,7 +48,7 @@ pub struct Reader {
 
 impl Reader {
     /// Opens the main file. Returns its lines, without those of included files.
-    pub fn open(path: &Path, findings: &mut Findings) -> (Reader, Vec<RawLine>) {
+    pub(crate) fn open(path: &Path, findings: &mut Findings) -> (Reader, Vec<RawLine>) {
         let mut reader = Reader { includes: true, files: 0, bytes: 0 };
         let at = At { file: Rc::new(path.to_owned()), line: 0 };
         let strict = Strict { readable: true, ..Strict::default() };
@@ -57,7 +57,11 @@ impl Reader {
     }
 
     /// Like [`Reader::open`], for a stream. It has no directory, so includes are relative to the current one.
-    pub fn for_stream(stream: impl Read, path: &Path, findings: &mut Findings) -> (Reader, Vec<RawLine>) {
+    pub(crate) fn for_stream(
+        stream: impl Read,
+        path: &Path,
+        findings: &mut Findings,
+    ) -> (Reader, Vec<RawLine>) {
         let text = read_limited(stream, MAX_BYTES).unwrap_or_else(|error| {
             let at = At { file: Rc::new(path.to_owned()), line: 0 };
             findings.add(Kind::Fatal, &at, format!("{} cannot be read: {error}", path.display()), "");
@@ -69,12 +73,12 @@ impl Reader {
     }
 
     /// The lines of a text, whose includes are ignored. For tests and fuzzing.
-    pub fn for_text(text: &str, path: &Path) -> (Reader, Vec<RawLine>) {
+    pub(crate) fn for_text(text: &str, path: &Path) -> (Reader, Vec<RawLine>) {
         (Reader { includes: false, files: 0, bytes: 0 }, split_lines(text, path))
     }
 
     /// The lines of all files that this line includes. `None`: the line is not an include. `dir` is the directory of its file.
-    pub fn included(
+    pub(crate) fn included(
         &mut self,
         code: &str,
         at: &At,
@@ -201,7 +205,7 @@ fn read_limited(stream: impl Read, left: u64) -> Result<String, String> {
 
 /// Returns code and comment. `!` and `#` begin a comment even inside a word, but not in double quotes or after a backslash, which is
 /// removed.
-pub fn split_comment(line: &str) -> (String, Option<String>) {
+pub(crate) fn split_comment(line: &str) -> (String, Option<String>) {
     let (mut code, mut quoted, mut escaped) = (String::new(), false, false);
     for (at, c) in line.char_indices() {
         match c {

@@ -9,14 +9,14 @@ use crate::lines::{Line, is_space};
 const MAX_DEPTH: usize = 16;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Word {
+pub(crate) struct Word {
     pub text: String,
     pub quoted: bool,
 }
 
 /// A keyword, the words after it, and the block in braces that may follow.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Statement {
+pub(crate) struct Statement {
     pub at: At,
     pub key: String,
     pub args: Vec<Word>,
@@ -43,7 +43,7 @@ struct Builder<'f> {
 }
 
 /// Builds the tree. An unmatched brace is only fatal if it is unclear to which block the lines after it belong.
-pub fn build(lines: Vec<Line>, findings: &mut Findings) -> Vec<Statement> {
+pub(crate) fn build(lines: Vec<Line>, findings: &mut Findings) -> Vec<Statement> {
     let mut builder = Builder { findings, levels: vec![Vec::new()], comments: Vec::new(), may_open: false };
     let mut last = None;
     for line in lines {
@@ -208,7 +208,7 @@ fn is_top_level(key: &str) -> bool {
 
 /// Whether the value of this keyword is a command line. keepalived removes quotes and escapes twice: first here, where single quotes are
 /// also allowed, and again when it splits the value into words.
-pub fn has_command(key: &str) -> bool {
+pub(crate) fn has_command(key: &str) -> bool {
     matches!(
         key,
         "script"

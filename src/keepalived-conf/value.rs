@@ -11,24 +11,24 @@ use std::time::Duration;
 
 impl Statement {
     /// A word after the keyword. `index` 0 is the first.
-    pub fn arg(&self, index: usize) -> Option<&str> {
+    pub(crate) fn arg(&self, index: usize) -> Option<&str> {
         self.args.get(index).map(|word| word.text.as_str())
     }
 
     /// The statements in its block.
-    pub fn inner(&self) -> &[Statement] {
+    pub(crate) fn inner(&self) -> &[Statement] {
         self.body.as_deref().unwrap_or_default()
     }
 
     /// The keyword and all words after it, without the block.
-    pub fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         let words = std::iter::once(&self.key).chain(self.args.iter().map(|word| &word.text));
         words.map(String::as_str).collect::<Vec<_>>().join(" ")
     }
 }
 
 /// Adds a finding of the kind [`Kind::Invalid`].
-pub fn invalid(
+pub(crate) fn invalid(
     findings: &mut Findings,
     statement: &Statement,
     what: impl Into<String>,
@@ -52,7 +52,7 @@ const OPTIONAL_VALUE: [&str; 10] = [
 ];
 
 /// The required value of a statement.
-pub fn text<'s>(findings: &mut Findings, statement: &'s Statement) -> Option<&'s str> {
+pub(crate) fn text<'s>(findings: &mut Findings, statement: &'s Statement) -> Option<&'s str> {
     let value = statement.arg(0);
     match value {
         None => {
@@ -77,7 +77,11 @@ fn is_undefined(word: &str) -> bool {
 }
 
 /// The value as a number. `None`: it is missing or invalid, which is reported.
-pub fn number(findings: &mut Findings, statement: &Statement, range: RangeInclusive<i64>) -> Option<i64> {
+pub(crate) fn number(
+    findings: &mut Findings,
+    statement: &Statement,
+    range: RangeInclusive<i64>,
+) -> Option<i64> {
     let word = text(findings, statement)?;
     let value = parse_number(word).filter(|n| range.contains(n));
     if value.is_none() {
@@ -93,7 +97,7 @@ pub fn number(findings: &mut Findings, statement: &Statement, range: RangeInclus
 }
 
 /// A decimal, hexadecimal (`0x`) or octal (`0`) number, as in C.
-pub fn parse_number(word: &str) -> Option<i64> {
+pub(crate) fn parse_number(word: &str) -> Option<i64> {
     let (sign, digits) = match word.strip_prefix('-') {
         Some(digits) => (-1, digits),
         None => (1, word.strip_prefix('+').unwrap_or(word)),
@@ -108,7 +112,7 @@ pub fn parse_number(word: &str) -> Option<i64> {
 }
 
 /// The value as seconds, which may have a fraction. `None`: it is missing or invalid, which is reported.
-pub fn seconds(
+pub(crate) fn seconds(
     findings: &mut Findings,
     statement: &Statement,
     range: RangeInclusive<f64>,
@@ -134,7 +138,7 @@ fn decimal(word: &str) -> Option<f64> {
 }
 
 /// True without a value. `None`: the value is invalid, which is reported.
-pub fn boolean(findings: &mut Findings, statement: &Statement) -> Option<bool> {
+pub(crate) fn boolean(findings: &mut Findings, statement: &Statement) -> Option<bool> {
     match statement.arg(0).map(str::to_ascii_lowercase).as_deref() {
         None | Some("on" | "true" | "yes") => Some(true),
         Some("off" | "false" | "no") => Some(false),
@@ -146,7 +150,7 @@ pub fn boolean(findings: &mut Findings, statement: &Statement) -> Option<bool> {
     }
 }
 
-pub fn address(findings: &mut Findings, statement: &Statement, word: &str) -> Option<IpAddr> {
+pub(crate) fn address(findings: &mut Findings, statement: &Statement, word: &str) -> Option<IpAddr> {
     let address = word.parse().ok();
     if address.is_none() {
         let what = format!("expected an IP address, got {word}");
@@ -156,7 +160,7 @@ pub fn address(findings: &mut Findings, statement: &Statement, word: &str) -> Op
 }
 
 /// The address with its prefix length. Without a valid length, /32 or /128, as in keepalived.
-pub fn net(findings: &mut Findings, statement: &Statement, ip: IpAddr, length: Option<&str>) -> IpNet {
+pub(crate) fn net(findings: &mut Findings, statement: &Statement, ip: IpAddr, length: Option<&str>) -> IpNet {
     let max = if ip.is_ipv4() { 32 } else { 128 };
     let parsed = length.map_or(Some(max), |text| text.parse().ok().filter(|length| *length <= max));
     if parsed.is_none() {
@@ -168,13 +172,13 @@ pub fn net(findings: &mut Findings, statement: &Statement, ip: IpAddr, length: O
 }
 
 /// A command with the user who runs it: `KEY "PROGRAM ARGS" [USER [GROUP]]`.
-pub fn command(findings: &mut Findings, statement: &Statement) -> Option<Command> {
+pub(crate) fn command(findings: &mut Findings, statement: &Statement) -> Option<Command> {
     let words = words(findings, statement)?;
     Some(Command { at: statement.at.clone(), words, user: user(&statement.args[1..]) })
 }
 
 /// The program and the arguments of a command.
-pub fn words(findings: &mut Findings, statement: &Statement) -> Option<Vec<String>> {
+pub(crate) fn words(findings: &mut Findings, statement: &Statement) -> Option<Vec<String>> {
     let line = text(findings, statement)?;
     let (what, remedy) = match command::split(line) {
         Some(words) if !words.is_empty() => return Some(words),
@@ -189,7 +193,7 @@ pub fn words(findings: &mut Findings, statement: &Statement) -> Option<Vec<Strin
 }
 
 /// The user in `words`, and the group after it. keepalived ignores any other words.
-pub fn user(words: &[Word]) -> Option<String> {
+pub(crate) fn user(words: &[Word]) -> Option<String> {
     let name = words.first()?.text.clone();
     // Since keepalived 2.4, a colon before the group also sets the other groups of the user.
     let group = words.get(1).map(|word| word.text.trim_start_matches(':')).filter(|group| !group.is_empty());

@@ -441,7 +441,7 @@ impl Health {
 impl Mode {
     /// The word for this mode in JSON and in the output of commands.
     #[must_use]
-    pub fn as_str(self) -> &'static str {
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Mode::Joining => "joining",
             Mode::Single => "single",

@@ -34,7 +34,7 @@ macro_rules! catalog {
 
         impl ProblemKind<'_> {
             /// One entry for each kind.
-            pub const CLASSES: &'static [Class] =
+            pub(crate) const CLASSES: &'static [Class] =
                 &[$(Class { code: $code, scope: Scope::$scope, visible_after_ms: 0 $(+ $delay)? },)+];
 
             /// What is broken, as a log or a command prints it.

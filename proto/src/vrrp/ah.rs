@@ -74,19 +74,22 @@ impl<'a> Packet<'a> {
 
     /// Source address of the IPv4 packet.
     #[must_use]
-    pub fn source(&self) -> Ipv4Addr {
+    #[cfg(test)]
+    pub(crate) fn source(&self) -> Ipv4Addr {
         octets::<4>(self.0, 12).into()
     }
 
     /// Destination address of the IPv4 packet.
     #[must_use]
-    pub fn destination(&self) -> Ipv4Addr {
+    #[cfg(test)]
+    pub(crate) fn destination(&self) -> Ipv4Addr {
         octets::<4>(self.0, 16).into()
     }
 
     /// Sequence number of the packet (RFC 4302, 2.5).
     #[must_use]
-    pub fn sequence(&self) -> u32 {
+    #[cfg(test)]
+    pub(crate) fn sequence(&self) -> u32 {
         u32::from_be_bytes(octets(self.0, IPV4 + 8))
     }
 

@@ -48,7 +48,8 @@ pub enum Flaw {
 
 impl Flaw {
     /// All reasons, in the order of their definition.
-    pub const ALL: [Flaw; 11] = [
+    #[cfg(test)]
+    pub(crate) const ALL: [Flaw; 11] = [
         Flaw::Short,
         Flaw::Version,
         Flaw::Type,

@@ -21,7 +21,7 @@ use std::net::IpAddr;
 use subtle::ConstantTimeEq;
 
 /// Length of the trailer in bytes.
-pub const TRAILER: usize = HMAC + HMAC_LEN;
+pub(crate) const TRAILER: usize = HMAC + HMAC_LEN;
 /// Position of the HMAC in the trailer.
 const HMAC: usize = 12;
 const HMAC_LEN: usize = 16;
@@ -48,7 +48,7 @@ pub enum Verdict {
 
 impl HmacKey {
     /// Minimum and maximum length of a key in bytes.
-    pub const LEN: std::ops::RangeInclusive<usize> = 32..=64;
+    pub(crate) const LEN: std::ops::RangeInclusive<usize> = 32..=64;
 
     /// `None`: the ID is 0, or the key is too short or too long.
     #[must_use]

@@ -40,7 +40,7 @@ pub const GROUP_V6: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 0x12);
 /// Every router lowers the hop limit, so 255 proves that a packet comes from this link.
 pub const HOP_LIMIT: u8 = 255;
 /// Maximum number of addresses in a message, because the count has one byte.
-pub const MAX_ADDRESSES: usize = 255;
+pub(crate) const MAX_ADDRESSES: usize = 255;
 
 /// Length of the header in bytes.
 const HEADER: usize = 8;
@@ -135,13 +135,13 @@ impl<'a> Packet<'a> {
 
     /// The version of VRRP, with the interval between two adverts.
     #[must_use]
-    pub fn version(&self) -> Version {
+    pub(crate) fn version(&self) -> Version {
         self.version
     }
 
     /// ID of the virtual router.
     #[must_use]
-    pub fn vrid(&self) -> Vrid {
+    pub(crate) fn vrid(&self) -> Vrid {
         self.vrid
     }
 
@@ -152,7 +152,7 @@ impl<'a> Packet<'a> {
     }
 
     /// The addresses, in the order of the message.
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<'a> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<'a> {
         let ipv4 = self.ipv4;
         let each = self.addresses.chunks_exact(if ipv4 { 4 } else { 16 });
         each.map(move |bytes| if ipv4 { octets::<4>(bytes, 0).into() } else { octets::<16>(bytes, 0).into() })

@@ -46,20 +46,20 @@ impl Vrid {
 impl Seconds {
     /// `None`: the number is 0.
     #[must_use]
-    pub fn new(seconds: u8) -> Option<Seconds> {
+    pub(crate) fn new(seconds: u8) -> Option<Seconds> {
         NonZeroU8::new(seconds).map(Seconds)
     }
 
     /// The interval in seconds: 1 to 255.
     #[must_use]
-    pub fn get(self) -> u8 {
+    pub(crate) fn get(self) -> u8 {
         self.0.get()
     }
 }
 
 impl Centis {
     /// The longest interval: 40.95 s.
-    pub const MAX: Centis = Centis(4095);
+    pub(crate) const MAX: Centis = Centis(4095);
 
     /// `None`: the number is not from 1 to 4095.
     #[must_use]
@@ -69,7 +69,7 @@ impl Centis {
 
     /// The interval in hundredths of a second: 1 to 4095.
     #[must_use]
-    pub fn get(self) -> u16 {
+    pub(crate) fn get(self) -> u16 {
         self.0
     }
 }

@@ -33,7 +33,7 @@ pub(in crate::cli) struct Target {
 
 impl Target {
     /// Sends the command, prints the result, waits for its effect, and returns the exit code.
-    pub fn send(&self, command: NodeCommand, socket: &Path) -> u8 {
+    pub(crate) fn send(&self, command: NodeCommand, socket: &Path) -> u8 {
         let node = self.node.as_deref();
         let code = ask::request_and_print(socket, &ask::on(node, Request::Node(command)), ANSWER_TIMEOUT);
         effect::after(code, node, socket)

@@ -34,7 +34,7 @@ pub(in crate::cli) struct Args {
 
 impl Args {
     /// The keys that the options set.
-    pub fn placement(&self) -> Placement {
+    pub(crate) fn placement(&self) -> Placement {
         let track = |name: &String| Track { check: name.clone(), weight: None, reverse: None };
         let names_checks = self.no_checks || !self.checks.is_empty();
         Placement {

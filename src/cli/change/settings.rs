@@ -28,7 +28,7 @@ pub(in crate::cli) struct Force {
 
 impl Force {
     /// The request to send.
-    pub fn wrap(self, request: Request) -> Request {
+    pub(crate) fn wrap(self, request: Request) -> Request {
         if self.force { Request::Forced(Box::new(request)) } else { request }
     }
 }

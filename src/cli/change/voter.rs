@@ -139,7 +139,7 @@ pub(in crate::cli) struct Answers {
 }
 
 impl Remove {
-    pub fn named(name: &str, answers: &Answers) -> Remove {
+    pub(crate) fn named(name: &str, answers: &Answers) -> Remove {
         Remove { name: name.into(), force: false, answers: answers.clone() }
     }
 }

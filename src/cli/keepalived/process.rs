@@ -15,7 +15,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct PidFiles(Vec<PathBuf>);
 
 impl PidFiles {
-    pub fn write(paths: impl Iterator<Item = PathBuf>) -> Result<PidFiles, String> {
+    pub(crate) fn write(paths: impl Iterator<Item = PathBuf>) -> Result<PidFiles, String> {
         let mut files = PidFiles(Vec::new());
         // A device such as /dev/null means that no file is wanted. It must not be replaced.
         let is_device =

@@ -21,7 +21,7 @@ pub(super) struct Sink {
 
 impl Sink {
     /// `facility` is `None` for no syslog.
-    pub fn new(to_console: bool, facility: Option<u8>) -> Sink {
+    pub(crate) fn new(to_console: bool, facility: Option<u8>) -> Sink {
         Sink { to_console, syslog: UnixDatagram::unbound().ok().zip(facility) }
     }
 }

@@ -5,7 +5,7 @@ const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
 /// A duration in its largest unit, such as `0.1s`, `41s`, `12m` or `3h`. Days also have hours: `4d2h`.
-pub fn duration(ms: u64) -> String {
+pub(crate) fn duration(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {
         0..10 => format!("{seconds}.{}s", ms % 1000 / 100),
@@ -20,14 +20,14 @@ pub fn duration(ms: u64) -> String {
 }
 
 /// A time in milliseconds since 1970, in UTC.
-pub fn time(unix_ms: u64) -> String {
+pub(crate) fn time(unix_ms: u64) -> String {
     // RFC 3339 ends with the year 9999, and the time may come from another node.
     let since = std::time::Duration::from_millis(unix_ms.min(253_402_300_799_000));
     humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + since).to_string()
 }
 
 /// A short time such as `0.4ms`, `12ms` or `1.5s`.
-pub fn round_trip(us: u64) -> String {
+pub(crate) fn round_trip(us: u64) -> String {
     match us {
         0..10_000 => format!("{}.{}ms", us / 1000, us % 1000 / 100),
         10_000..1_000_000 => format!("{}ms", us / 1000),
@@ -36,7 +36,7 @@ pub fn round_trip(us: u64) -> String {
 }
 
 /// The remaining time of a join token: `24d`, on the last day `3h`, and then `expired`.
-pub fn remaining(seconds: i64) -> String {
+pub(crate) fn remaining(seconds: i64) -> String {
     match u64::try_from(seconds) {
         Err(_) | Ok(0) => "expired".into(),
         Ok(left) if left >= DAY => format!("{}d", left / DAY),
@@ -45,12 +45,12 @@ pub fn remaining(seconds: i64) -> String {
 }
 
 /// The name of a node, with an asterisk if it is the node that answers.
-pub fn marked(name: &str, is_self: bool) -> String {
+pub(crate) fn marked(name: &str, is_self: bool) -> String {
     if is_self { format!("{name} *") } else { name.to_owned() }
 }
 
 /// The first 8 characters of an ID, which are enough to distinguish IDs.
-pub fn short(id: &str) -> String {
+pub(crate) fn short(id: &str) -> String {
     id.chars().take(8).collect()
 }
 

@@ -19,7 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 const MAX_QUEUED_LINES: usize = 4096;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum LogFormat {
+pub(crate) enum LogFormat {
     #[default]
     Text,
     /// One object per line.
@@ -27,14 +27,14 @@ pub enum LogFormat {
 }
 
 /// Starts the log. Dropping the returned guard writes the lines that are still queued.
-pub fn start(format: LogFormat) -> WorkerGuard {
+pub(crate) fn start(format: LogFormat) -> WorkerGuard {
     let (writer, guard) = queue(std::io::stderr());
     tracing_subscriber::registry().with(log_layer(format, writer).with_filter(filter())).init();
     guard
 }
 
 /// Like [`start`], but each line goes to `sink` in one call, and begins with its level, such as `<4>`.
-pub fn start_with_levels(sink: impl std::io::Write + Send + 'static) -> WorkerGuard {
+pub(crate) fn start_with_levels(sink: impl std::io::Write + Send + 'static) -> WorkerGuard {
     let (writer, guard) = queue(sink);
     let layer = tracing_subscriber::fmt::layer()
         .with_writer(writer)

@@ -1,8 +1,8 @@
 //! How commands print, ask questions and log.
 
-pub mod human;
+pub(crate) mod human;
 pub(super) mod log;
-pub mod print;
+pub(crate) mod print;
 pub(super) mod prompt;
 pub(super) mod sudo;
-pub mod table;
+pub(crate) mod table;

@@ -9,7 +9,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Output {
+pub(crate) enum Output {
     #[default]
     Table,
     /// A table with more columns.
@@ -20,7 +20,7 @@ pub enum Output {
 
 /// Options of commands that print a snapshot of the cluster.
 #[derive(Debug, clap::Args)]
-pub struct SnapshotArgs {
+pub(crate) struct SnapshotArgs {
     /// Format: table, wide or json
     #[arg(short, long, value_enum, default_value_t, value_name = "FORMAT", hide_possible_values = true)]
     pub output: Output,
@@ -32,7 +32,7 @@ pub struct SnapshotArgs {
 impl SnapshotArgs {
     /// With `--watch`, prints the result of `render` again and again, and never returns. In a terminal, each result
     /// replaces the last one. Without `--watch`, does nothing.
-    pub fn watch<E: fmt::Display>(&self, render: impl Fn() -> Result<String, E>) {
+    pub(crate) fn watch<E: fmt::Display>(&self, render: impl Fn() -> Result<String, E>) {
         let Some(seconds) = self.watch else { return };
         let clear = if io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
         loop {
@@ -46,13 +46,13 @@ impl SnapshotArgs {
 }
 
 /// Returns `value` as indented JSON.
-pub fn json(value: &impl Serialize) -> String {
+pub(crate) fn json(value: &impl Serialize) -> String {
     // Serializing to a string only fails for maps whose keys are not strings.
     serde_json::to_string_pretty(value).expect("plain structures become JSON") + "\n"
 }
 
 /// Returns the fields that all outputs of a snapshot begin with, and then those of `part`.
-pub fn snapshot_json(snapshot: &Snapshot, part: impl Serialize) -> String {
+pub(crate) fn snapshot_json(snapshot: &Snapshot, part: impl Serialize) -> String {
     #[derive(Serialize)]
     struct Whole<'a, T> {
         schema: u32,
@@ -67,13 +67,13 @@ pub fn snapshot_json(snapshot: &Snapshot, part: impl Serialize) -> String {
 }
 
 /// Returns `value` as a single line of JSON.
-pub fn json_line(value: &impl Serialize) -> String {
+pub(crate) fn json_line(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("plain structures become JSON") + "\n"
 }
 
 /// Prints to standard output, with colors only in a terminal, and not if `NO_COLOR` is set. A reader that closes the output
 /// early, such as `head`, causes no error message.
-pub fn text(text: &str) {
+pub(crate) fn text(text: &str) {
     write(anstream::stdout().lock(), text);
 }
 
@@ -87,12 +87,12 @@ fn write(mut out: impl Write, text: &str) {
 }
 
 /// Prints a line to standard error.
-pub fn error(text: &str) {
+pub(crate) fn error(text: &str) {
     // If standard error is closed, there is no other place for the message.
     let _ = writeln!(io::stderr(), "haclusterd: {text}");
 }
 
 /// Prints a line to standard error without the program's name, for programs that parse it.
-pub fn plain_error(text: &str) {
+pub(crate) fn plain_error(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }

@@ -17,12 +17,12 @@ pub(in crate::cli) struct Confirmation {
 
 impl Confirmation {
     /// Runs `action` unless the operator declines. Returns the exit code.
-    pub fn then(&self, question: &str, action: impl FnOnce() -> u8) -> u8 {
+    pub(crate) fn then(&self, question: &str, action: impl FnOnce() -> u8) -> u8 {
         if self.agrees(question) { action() } else { fail(&CANCELED) }
     }
 
     /// Returns false if the operator declines.
-    pub fn agrees(&self, question: &str) -> bool {
+    pub(crate) fn agrees(&self, question: &str) -> bool {
         self.yes || ask(question).unwrap_or(true)
     }
 }

@@ -2,7 +2,7 @@
 
 /// The color of a cell: none, green, yellow or red.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tone {
+pub(crate) enum Tone {
     Plain,
     Good,
     Warn,
@@ -10,19 +10,19 @@ pub enum Tone {
 }
 
 #[derive(Debug, Clone)]
-pub struct Cell {
+pub(crate) struct Cell {
     text: String,
     tone: Tone,
 }
 
 impl Cell {
     /// An empty cell.
-    pub fn blank() -> Cell {
+    pub(crate) fn blank() -> Cell {
         Cell { text: String::new(), tone: Tone::Plain }
     }
 
     /// A cell with a value. An empty value is shown as `-`.
-    pub fn new(text: impl AsRef<str>, tone: Tone) -> Cell {
+    pub(crate) fn new(text: impl AsRef<str>, tone: Tone) -> Cell {
         let text = printable(text.as_ref());
         Cell { text: if text.is_empty() { "-".into() } else { text }, tone }
     }
@@ -34,7 +34,7 @@ impl<T: AsRef<str>> From<T> for Cell {
     }
 }
 
-pub fn render(rows: &[Vec<Cell>]) -> String {
+pub(crate) fn render(rows: &[Vec<Cell>]) -> String {
     let width = |cell: &Cell| cell.text.chars().count();
     let mut widths = Vec::new();
     for row in rows {
@@ -57,7 +57,7 @@ pub fn render(rows: &[Vec<Cell>]) -> String {
 }
 
 /// Colors a text. [`print::text`](super::print::text) removes the color where it is not wanted.
-pub fn paint(text: &str, tone: Tone) -> String {
+pub(crate) fn paint(text: &str, tone: Tone) -> String {
     let code = match tone {
         Tone::Good => 32,
         Tone::Warn => 33,
@@ -68,12 +68,12 @@ pub fn paint(text: &str, tone: Tone) -> String {
 }
 
 /// Removes the colors from a text.
-pub fn plain(text: &str) -> String {
+pub(crate) fn plain(text: &str) -> String {
     anstream::adapter::strip_str(text).to_string()
 }
 
 /// Replaces control characters by spaces. Some texts come from other nodes, and must not control the terminal.
-pub fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
 

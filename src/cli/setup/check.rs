@@ -46,7 +46,7 @@ Exit codes:
      cluster settings contradict, or with which a VIP would lose its owner;
      with --daemon, also if a running member has a release before 0.6.0
   2  with --run: a health check fails that is not the role of a VIP")]
-pub struct Args {
+pub(crate) struct Args {
     /// Also run each health check once; this never moves a VIP
     #[arg(long)]
     run: bool,

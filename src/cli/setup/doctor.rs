@@ -52,7 +52,7 @@ Exit codes:
   0  no problem found
   1  --vrid cannot listen, or --cloud finds no VIP with cloud
   2  problems found")]
-pub struct Args {
+pub(crate) struct Args {
     /// Show which VRIDs are used on the link, and find a free one
     #[arg(long)]
     vrid: bool,

@@ -14,7 +14,7 @@ pub(super) struct Existing {
 
 impl Existing {
     /// `None`: this host has no node.
-    pub fn find(paths: &Paths) -> Result<Option<Existing>, String> {
+    pub(crate) fn find(paths: &Paths) -> Result<Option<Existing>, String> {
         let dir = &paths.state_dir;
         if identity::refuse_existing(dir).is_ok() {
             return Ok(None);
@@ -27,7 +27,7 @@ impl Existing {
     }
 
     /// Returns the node's configuration, or names an option that it does not fulfill.
-    pub fn fulfills(&self, wanted: &NodeArgs, paths: &Paths) -> Result<Config, String> {
+    pub(crate) fn fulfills(&self, wanted: &NodeArgs, paths: &Paths) -> Result<Config, String> {
         if self.document.member(self.identity.node).is_none() {
             return Err(
                 "this node was removed from its cluster; to start over, run `haclusterd reset`".into()
@@ -54,7 +54,7 @@ impl Existing {
         Ok(config)
     }
 
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         match self.document.member(self.identity.node) {
             Some(member) => format!("unchanged: {} is already a member\n", member.name),
             None => {

@@ -226,7 +226,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    pub fn new(new: Option<NewNode>, cluster: &NewCluster, paths: &Paths) -> Result<Draft, String> {
+    pub(crate) fn new(new: Option<NewNode>, cluster: &NewCluster, paths: &Paths) -> Result<Draft, String> {
         if cluster.token.as_ref().is_some_and(|token| !token.looks_random()) {
             return Err("this token is easy to guess; make one with `haclusterd token generate`".into());
         }
@@ -278,7 +278,7 @@ impl Draft {
     }
 
     /// Writes the state directory. Returns the first characters of the cluster's ID.
-    pub fn store(&self, dir: &Path) -> Result<String, String> {
+    pub(crate) fn store(&self, dir: &Path) -> Result<String, String> {
         let Config { node, cluster, .. } = &self.config;
         create_cluster(dir, &node.name, node.role, |document| {
             if let Some(text) = self.settings.clone() {

@@ -69,7 +69,7 @@ pub(in crate::cli) struct NodeArgs {
 
 impl NodeArgs {
     /// Returns what to write into the new node's configuration file, or `None` with `--use-config`.
-    pub fn new_node(&self, seeds: Vec<SocketAddr>) -> Result<Option<NewNode>, String> {
+    pub(crate) fn new_node(&self, seeds: Vec<SocketAddr>) -> Result<Option<NewNode>, String> {
         if self.use_config {
             return Ok(None);
         }
@@ -145,7 +145,7 @@ impl NodeArgs {
 
     /// The second address: that of `--second-listen`, or this host's address on the network of a VIP if `listen` is on
     /// another one.
-    pub fn second_for(&self, vips: &[IpAddr], listen: SocketAddr) -> Option<SocketAddr> {
+    pub(crate) fn second_for(&self, vips: &[IpAddr], listen: SocketAddr) -> Option<SocketAddr> {
         if let Some(SecondListen(chosen)) = self.second_listen {
             return chosen;
         }
@@ -162,7 +162,7 @@ impl NodeArgs {
     }
 
     /// The interface for these VIPs. A witness needs none.
-    pub fn interface_for(
+    pub(crate) fn interface_for(
         &self,
         vips: impl IntoIterator<Item = IpAddr>,
         listen: SocketAddr,
@@ -174,7 +174,7 @@ impl NodeArgs {
     }
 
     /// The addresses of each `--vip`.
-    pub fn vips(&self) -> Result<Vec<Vec<IpNet>>, String> {
+    pub(crate) fn vips(&self) -> Result<Vec<Vec<IpNet>>, String> {
         let addresses = |vip: &String| -> Result<Vec<IpNet>, String> {
             vip.split(',')
                 .map(|address| config::vip_address(address.trim()).map_err(|fault| format!("--vip: {fault}")))
@@ -184,7 +184,7 @@ impl NodeArgs {
     }
 
     /// Lets the new node follow its address, unless an operator has chosen that. Warns of addresses that may change.
-    pub fn note_address(&self, node: &config::Node, state_dir: &Path) {
+    pub(crate) fn note_address(&self, node: &config::Node, state_dir: &Path) {
         let found = FoundAddress::new(node.listen.ip(), &local::networks().unwrap_or_default());
         let follows =
             self.listen.is_none() && !self.use_config && found.is_some_and(|it| it.store(state_dir).is_ok());
@@ -198,7 +198,7 @@ impl NodeArgs {
 
     /// Warns if this host does not have the interface or the address. Both may be added later, so this is not an error:
     /// the daemon would wait for them.
-    pub fn warn_if_missing(&self) {
+    pub(crate) fn warn_if_missing(&self) {
         if let Some(name) = self.missing_interface() {
             print::error(&format!(
                 "warning: interface {name} does not exist: create it, or correct `interface` in the configuration"

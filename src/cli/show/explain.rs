@@ -27,7 +27,7 @@ Exit codes:
   0  done
   1  there is no such VIP
   3  the daemon does not answer")]
-pub struct Args {
+pub(crate) struct Args {
     /// Name or address; can be left out if there is only one VIP
     #[arg(add = crate::cli::complete::vips())]
     vip: Option<String>,
@@ -36,7 +36,7 @@ pub struct Args {
     output: Output,
 }
 
-pub fn run(args: &Args, socket: &Path) -> u8 {
+pub(crate) fn run(args: &Args, socket: &Path) -> u8 {
     let snapshot = match control::snapshot(socket, ANSWER_TIMEOUT) {
         Ok(snapshot) => snapshot,
         Err(error) => return no_daemon(&error),

@@ -19,9 +19,9 @@ const WIDE_HEADER: [&str; 6] = ["ID", "ROLE", "VOTER", "INCARNATION", CONFIG, "R
 /// This column is also shown without `-o wide` while the configuration of a member differs.
 const CONFIG: &str = "CONFIG";
 
-pub const OK: u8 = 0;
-pub const UNREACHABLE: u8 = 1;
-pub const NO_MATCH: u8 = 2;
+pub(crate) const OK: u8 = 0;
+pub(crate) const UNREACHABLE: u8 = 1;
+pub(crate) const NO_MATCH: u8 = 2;
 
 /// Show the state of each node.
 #[derive(Debug, clap::Args)]
@@ -44,7 +44,7 @@ Exit codes:
   0  done
   1  the daemon does not answer
   2  no node is in the state of --state")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     snapshot: SnapshotArgs,
     /// Only nodes that are alive, suspect, failed, left or joining
@@ -52,7 +52,7 @@ pub struct Args {
     state: Option<MemberState>,
 }
 
-pub fn run(args: &Args, socket: &Path) -> u8 {
+pub(crate) fn run(args: &Args, socket: &Path) -> u8 {
     let output = args.snapshot.output;
     args.snapshot.watch(|| ask(args, socket).map(|snapshot| formatted(&snapshot, output)));
     let snapshot = match ask(args, socket) {
@@ -84,7 +84,7 @@ fn formatted(snapshot: &Snapshot, output: Output) -> String {
     }
 }
 
-pub fn exit_code(snapshot: &Snapshot) -> u8 {
+pub(crate) fn exit_code(snapshot: &Snapshot) -> u8 {
     if snapshot.members.is_empty() { NO_MATCH } else { OK }
 }
 
@@ -98,7 +98,7 @@ pub fn json(snapshot: &Snapshot) -> String {
     print::snapshot_json(snapshot, Members { members })
 }
 
-pub fn render(snapshot: &Snapshot, wide: bool) -> String {
+pub(crate) fn render(snapshot: &Snapshot, wide: bool) -> String {
     let any_differs = snapshot.members.iter().any(|member| member.config_differs);
     let more = match (wide, any_differs) {
         (true, _) => WIDE_HEADER.as_slice(),

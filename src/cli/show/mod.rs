@@ -5,7 +5,7 @@ pub(super) mod events;
 pub(super) mod explain;
 pub(super) mod history;
 pub mod members;
-pub mod replay;
+pub(crate) mod replay;
 pub mod services;
 pub(super) mod simulate;
 pub mod status;

@@ -21,8 +21,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 use words::{Description, Names};
 
-pub const OK: u8 = 0;
-pub const DIFFERS: u8 = 2;
+pub(crate) const OK: u8 = 0;
+pub(crate) const DIFFERS: u8 = 2;
 
 /// Repeat the decisions recorded in a journal of `haclusterd run --journal`.
 #[derive(Debug, clap::Args)]
@@ -45,7 +45,7 @@ Exit codes:
   0  same decisions as the daemon
   1  the journal is unreadable or incomplete, or needs another build
   2  other decisions than the daemon")]
-pub struct Args {
+pub(crate) struct Args {
     /// The journal
     file: PathBuf,
     /// Stop after this time, in ms as printed, or such as 90s or 5m
@@ -80,7 +80,7 @@ fn milliseconds(time: Duration) -> String {
     format!("{}.{:03}", time.as_millis(), time.as_micros() % 1000)
 }
 
-pub fn run(args: &Args) -> u8 {
+pub(crate) fn run(args: &Args) -> u8 {
     print_journal(args, print::text)
 }
 

@@ -22,7 +22,7 @@ Example: haclusterd services --watch
 Exit codes:
   0  done
   3  the daemon does not answer")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     snapshot: SnapshotArgs,
 }

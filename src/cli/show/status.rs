@@ -31,7 +31,7 @@ pub(in crate::cli) const KEYS: [Key; 4] = [
 /// Number of problems that are shown without `-o wide`.
 const MAX_PROBLEMS: usize = 20;
 
-pub const NO_DAEMON: u8 = 3;
+pub(crate) const NO_DAEMON: u8 = 3;
 
 /// Show the owner of each VIP, and what needs attention.
 #[derive(Debug, clap::Args)]
@@ -48,7 +48,7 @@ Exit codes:
   2  DOWN: a VIP is unowned, moving, unreachable, in conflict, or on a node
      whose service is down; UNKNOWN: this node is cut off from the others
   3  the daemon does not answer")]
-pub struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     snapshot: SnapshotArgs,
     /// First wait until the daemon runs and the state is OK
@@ -63,7 +63,7 @@ pub struct Args {
     timeout: Duration,
 }
 
-pub fn run(args: &Args, socket: &Path) -> u8 {
+pub(crate) fn run(args: &Args, socket: &Path) -> u8 {
     let output = args.snapshot.output;
     args.snapshot.watch(|| {
         let snapshot = control::snapshot(socket, ANSWER_TIMEOUT).map_err(|error| absent::describe(&error));
@@ -126,7 +126,7 @@ fn formatted(snapshot: &Snapshot, output: Output) -> String {
     }
 }
 
-pub fn exit_code(snapshot: &Snapshot) -> u8 {
+pub(crate) fn exit_code(snapshot: &Snapshot) -> u8 {
     snapshot.summary().state as u8
 }
 
@@ -154,7 +154,7 @@ pub fn json(snapshot: &Snapshot) -> String {
     print::snapshot_json(snapshot, Status { cluster, vips, warnings, events, counters })
 }
 
-pub fn render(snapshot: &Snapshot, wide: bool) -> String {
+pub(crate) fn render(snapshot: &Snapshot, wide: bool) -> String {
     let health = snapshot.summary();
     let mut out = headline(&health) + &problems(&health, wide) + "\n";
     if wide {
@@ -241,7 +241,7 @@ fn describe_cloud(vip: &Vip) -> Option<String> {
 }
 
 /// For example `lb1 is finishing 3 connections`.
-pub fn describe_finishing(finishing: &Finishing) -> String {
+pub(crate) fn describe_finishing(finishing: &Finishing) -> String {
     let connections = match finishing.connections {
         None => "connections".to_owned(),
         Some(1) => "1 connection".to_owned(),

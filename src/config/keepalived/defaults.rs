@@ -41,7 +41,7 @@ pub(crate) fn scripts_that_keepalived_drops(model: &Model, node: &Node) -> Vec<F
 
 /// Sets the interface of each instance and the user of each program. Programs whose user does not exist are left out, as in
 /// keepalived.
-pub fn set(model: &mut Model, node: &Node, findings: &mut Findings) {
+pub(crate) fn set(model: &mut Model, node: &Node, findings: &mut Findings) {
     for instance in model.instances.iter_mut().filter(|instance| instance.interface.is_none()) {
         instance.interface = instance.source.as_ref().and_then(|(_, source)| (node.interface_with)(*source));
     }

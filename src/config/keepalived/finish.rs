@@ -6,13 +6,13 @@ use crate::config::{Config, key};
 use toml_edit::{Array, ArrayOfTables, Item, Table, value};
 
 /// Begins such a file, so that a repeated command knows that it may replace it.
-pub const FINISHED_HEADER: &str =
+pub(crate) const FINISHED_HEADER: &str =
     "# Written by haclusterd migrate --finish. After a change: haclusterd check && haclusterd reload\n\n";
 
 const CLUSTER_COMMENT: &str = "\n# Once all hosts have finished, the cluster settings decide, also about all_failed: haclusterd settings show\n";
 
 /// `both`: the translation in [`Mode::Both`](super::Mode::Both). `config`: what the member has made of it.
-pub fn finished_toml(both: &str, config: &Config) -> Result<String, String> {
+pub(crate) fn finished_toml(both: &str, config: &Config) -> Result<String, String> {
     let mut file = settle::parse(both)?;
     if let Some(node) = file[key::root::NODE.name()].as_table_mut() {
         node.decor_mut().set_prefix(FINISHED_HEADER);

@@ -6,8 +6,9 @@ pub(super) mod source;
 mod write;
 
 pub(crate) use defaults::scripts_that_keepalived_drops;
-pub use finish::{FINISHED_HEADER, finished_toml};
-pub use keepalived_conf::{Finding, Findings, Kind, Read, read, read_stream, read_text};
+pub(crate) use finish::{FINISHED_HEADER, finished_toml};
+pub(crate) use keepalived_conf::{Findings, read_stream};
+pub use keepalived_conf::{Kind, Read, read, read_text};
 pub use write::{Mode, Node};
 
 use super::{Config, ConfigError, Membership, ProgramRules};
@@ -27,7 +28,7 @@ pub struct Tolerated(Arc<OnceLock<Vec<String>>>);
 /// # Errors
 /// keepalived would not start with this file either, too much of it cannot be translated, or it has a refused line that
 /// is not tolerated.
-pub fn load(
+pub(crate) fn load(
     path: &Path,
     id: &str,
     node: &Node,
@@ -69,7 +70,7 @@ fn load_as_member(
 
 /// The rules by which the daemon runs the file's scripts.
 #[must_use]
-pub fn program_rules(model: &keepalived_conf::model::Model) -> ProgramRules {
+pub(crate) fn program_rules(model: &keepalived_conf::model::Model) -> ProgramRules {
     if model.global.script_security { ProgramRules::SecureKeepalived } else { ProgramRules::Keepalived }
 }
 

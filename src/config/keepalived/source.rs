@@ -44,7 +44,7 @@ pub struct Membership {
 
 impl Source {
     #[must_use]
-    pub fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         match self {
             Source::Toml(path) | Source::Keepalived { path, .. } | Source::Migrated { path, .. } => path,
         }
@@ -80,7 +80,7 @@ impl Source {
     }
 
     /// Like [`Source::parse`], for settings that are already parsed. `past`: the copies at the last reading.
-    pub fn combine(
+    pub(crate) fn combine(
         &self,
         text: &str,
         settings: Option<&ParsedSettings<'_>>,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Shortest default of `hmac_window`.
 const MIN_WINDOW: Duration = Duration::from_secs(5);
-pub const MAX_WINDOW: Duration = Duration::from_secs(300);
+pub(crate) const MAX_WINDOW: Duration = Duration::from_secs(300);
 
 /// `advert_interval`: that of the virtual router.
 pub(super) fn hmac(

@@ -1,6 +1,6 @@
 //! What the program knows about a key of the configuration. `key/table.rs` has a row for each key.
 
-pub mod manual;
+pub(crate) mod manual;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -8,20 +8,20 @@ mod tests;
 use crate::config::{Config, Fault};
 use haclusterd_proto::Level;
 use std::ops::Deref;
-pub use table::*;
+pub(crate) use table::*;
 use toml::de::DeValue;
 
 /// The type of a key: checks a TOML value, and converts it.
-pub type Parser<T> = fn(&DeValue<'_>) -> Result<T, Fault>;
+pub(crate) type Parser<T> = fn(&DeValue<'_>) -> Result<T, Fault>;
 
 /// A row of the table with its [`Parser`]. If the valid values depend on other keys, the reader brings the parser.
-pub struct Key<P = ()> {
+pub(crate) struct Key<P = ()> {
     spec: KeySpec,
     parser: P,
 }
 
 /// A row of the table, without its type. The private methods set the optional columns.
-pub struct KeySpec {
+pub(crate) struct KeySpec {
     name: &'static str,
     path: &'static str,
     doc: &'static str,
@@ -39,7 +39,7 @@ pub struct KeySpec {
 ///
 /// Any member can change the cluster settings. So a key that names a path, a user, a command line or a secret is `Host`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
+pub(crate) enum Scope {
     /// The value is the same on all nodes. An edit in a node's file changes the cluster settings.
     Cluster,
     /// The cluster settings may have it, and a node's file overrides it.
@@ -56,7 +56,7 @@ pub enum Scope {
 
 /// A property that few keys have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Flag {
+pub(crate) enum Flag {
     /// The value is never shown, and is in no digest.
     Secret,
     /// If the URL comes from a node's file, only its server is shown.
@@ -82,32 +82,32 @@ pub enum Flag {
 }
 
 /// All rows.
-pub fn all() -> impl Iterator<Item = &'static KeySpec> {
+pub(crate) fn all() -> impl Iterator<Item = &'static KeySpec> {
     TABLES.iter().copied().flatten().copied()
 }
 
 /// The first row with this name in the tables.
-pub fn find(tables: &[&[&'static KeySpec]], name: &str) -> Option<&'static KeySpec> {
+pub(crate) fn find(tables: &[&[&'static KeySpec]], name: &str) -> Option<&'static KeySpec> {
     tables.iter().copied().flatten().copied().find(|key| key.name == name)
 }
 
 /// The row with this name in `[[check]]`, `[[hook]]` or `[mail]`: the tables that are merged key by key.
-pub fn of_merged_tables(name: &str) -> Option<&'static KeySpec> {
+pub(crate) fn of_merged_tables(name: &str) -> Option<&'static KeySpec> {
     find(&[check::ALL, hook::ALL, mail::ALL], name)
 }
 
 /// The scope of the key with this name. `None`: the table has no such key.
-pub fn scope_in(table: &[&'static KeySpec], name: &str) -> Option<Scope> {
+pub(crate) fn scope_in(table: &[&'static KeySpec], name: &str) -> Option<Scope> {
     find(&[table], name).map(KeySpec::scope)
 }
 
 /// Whether this key of a `[[vip]]` has [`Flag::FileWins`].
-pub fn file_wins(name: &str) -> bool {
+pub(crate) fn file_wins(name: &str) -> bool {
     find(&[vip::ALL], name).is_some_and(|key| key.is(Flag::FileWins))
 }
 
 /// The names of the keys that have the flag, in any table.
-pub fn names_with(flag: Flag) -> impl Iterator<Item = &'static str> {
+pub(crate) fn names_with(flag: Flag) -> impl Iterator<Item = &'static str> {
     all().filter(move |key| key.is(flag)).map(KeySpec::name)
 }
 
@@ -115,19 +115,19 @@ impl Config {
     /// The first key whose new value needs a restart, because it is in the cluster document, the socket is bound to it, or
     /// voters have granted leases by it. `None`: the daemon can apply `new` while it runs.
     #[must_use]
-    pub fn needs_restart(&self, new: &Config) -> Option<&'static str> {
+    pub(crate) fn needs_restart(&self, new: &Config) -> Option<&'static str> {
         all().find(|key| key.needs_restart(self, new)).map(KeySpec::path)
     }
 }
 
 impl<T> Key<Parser<T>> {
-    pub fn parser(&self) -> Parser<T> {
+    pub(crate) fn parser(&self) -> Parser<T> {
         self.parser
     }
 
     /// # Panics
     /// If the row has no valid default.
-    pub fn default_value(&self) -> T {
+    pub(crate) fn default_value(&self) -> T {
         let value = self.default.and_then(|text| (self.parser)(DeValue::parse(text).ok()?.get_ref()).ok());
         value.unwrap_or_else(|| panic!("{} has no valid default", self.path))
     }
@@ -135,7 +135,7 @@ impl<T> Key<Parser<T>> {
 
 impl<P> Key<P> {
     /// [`KeySpec::name`], for constants.
-    pub const fn name(&self) -> &'static str {
+    pub(crate) const fn name(&self) -> &'static str {
         self.spec.name
     }
 }
@@ -200,48 +200,48 @@ impl KeySpec {
         KeySpec { flags, ..self }
     }
 
-    pub fn name(&self) -> &'static str {
+    pub(crate) fn name(&self) -> &'static str {
         self.name
     }
 
     /// The name with that of its table, such as `node.listen`.
-    pub fn path(&self) -> &'static str {
+    pub(crate) fn path(&self) -> &'static str {
         self.path
     }
 
-    pub fn scope(&self) -> Scope {
+    pub(crate) fn scope(&self) -> Scope {
         self.scope
     }
 
-    pub fn level(&self) -> Level {
+    pub(crate) fn level(&self) -> Level {
         self.level
     }
 
-    pub fn is(&self, flag: Flag) -> bool {
+    pub(crate) fn is(&self, flag: Flag) -> bool {
         self.flags.contains(&flag)
     }
 
-    pub fn keepalived_word(&self) -> Option<&'static str> {
+    pub(crate) fn keepalived_word(&self) -> Option<&'static str> {
         self.keepalived
     }
 
     /// `None`: the key has no default, or it depends on other keys.
-    pub fn default_toml(&self) -> Option<toml::Value> {
+    pub(crate) fn default_toml(&self) -> Option<toml::Value> {
         self.default?.parse().ok()
     }
 
     /// Whether the key has changed, and a reload cannot apply that.
-    pub fn needs_restart(&self, old: &Config, new: &Config) -> bool {
+    pub(crate) fn needs_restart(&self, old: &Config, new: &Config) -> bool {
         self.restart.is_some_and(|differs| differs(old, new))
     }
 
     /// The mistake of a table that lacks this required key.
-    pub fn missing(&self) -> Fault {
+    pub(crate) fn missing(&self) -> Fault {
         Fault::new("missing", format!("write {} = {}", self.name, self.example))
     }
 
     /// The mistake of cluster settings that have this `Host` key.
-    pub fn refused(&self) -> Fault {
+    pub(crate) fn refused(&self) -> Fault {
         Fault::new(self.refusal.0, self.refusal.1)
     }
 }

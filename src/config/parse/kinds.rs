@@ -76,17 +76,17 @@ const fn row(word: &'static str, places: &'static [Place], reader: Reader, defau
 
 impl Place {
     /// The kind with this name, if it may be written here.
-    pub fn kind(self, word: &str) -> Option<&'static KindSpec> {
+    pub(crate) fn kind(self, word: &str) -> Option<&'static KindSpec> {
         self.kinds().find(|kind| kind.word == word)
     }
 
     /// The names of the kinds that may be written here, for messages.
-    pub fn words(self) -> String {
+    pub(crate) fn words(self) -> String {
         self.kinds().map(|kind| kind.word).collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the error for `kind = "haproxy"`, and `None` for any other word.
-    pub fn haproxy_fault(self, word: &str) -> Option<Fault> {
+    pub(crate) fn haproxy_fault(self, word: &str) -> Option<Fault> {
         let remedy =
             "write kind = \"process\", program = \"haproxy\" and is_proxy = true, as `init --haproxy` does";
         let is_haproxy = self != Server && word.eq_ignore_ascii_case("haproxy");
@@ -100,7 +100,7 @@ impl Place {
 
 impl KindSpec {
     /// Reads all keys except `kind`. `server`: the real server that is checked. `None`: this host is checked.
-    pub fn read(
+    pub(crate) fn read(
         &self,
         s: &mut Section<'_>,
         problems: &mut Problems<'_>,

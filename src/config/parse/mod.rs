@@ -1,25 +1,25 @@
 //! Parses the tables of a file or of the cluster settings. A reader reports each mistake, and goes on.
 
-pub mod check;
-pub mod cluster;
-pub mod hmac;
-pub mod hooks;
-pub mod key;
-pub mod kinds;
-pub mod node;
-pub mod place;
+pub(crate) mod check;
+pub(crate) mod cluster;
+pub(crate) mod hmac;
+pub(crate) mod hooks;
+pub(crate) mod key;
+pub(crate) mod kinds;
+pub(crate) mod node;
+pub(crate) mod place;
 mod placement;
-pub mod routing;
-pub mod section;
-pub mod service;
-pub mod track;
+pub(crate) mod routing;
+pub(crate) mod section;
+pub(crate) mod service;
+pub(crate) mod track;
 #[cfg(test)]
 mod typed_tests;
-pub mod types;
-pub mod url;
-pub mod values;
+pub(crate) mod types;
+pub(crate) mod url;
+pub(crate) mod values;
 mod vip;
-pub mod vrrp;
+pub(crate) mod vrrp;
 mod webhook;
 
 use super::error::{ConfigError, Fault, Problems};
@@ -128,7 +128,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    pub fn new(node: &Node) -> Seen {
+    pub(crate) fn new(node: &Node) -> Seen {
         let second_listen = node.second_listen.map(|second| second.ip());
         Seen { listen: Some(node.listen.ip()), second_listen, ..Seen::default() }
     }

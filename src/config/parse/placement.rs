@@ -32,7 +32,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Pl
 
 impl Placement {
     /// The names in `prefer` and `only`, each with its key.
-    pub fn named_nodes(&self) -> impl Iterator<Item = (&'static str, &String)> {
+    pub(crate) fn named_nodes(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let preferred = self.prefer.iter().map(|name| (key::vip::PREFER.name(), name));
         preferred.chain(self.only.iter().map(|name| (key::vip::ONLY.name(), name)))
     }

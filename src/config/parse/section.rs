@@ -26,17 +26,17 @@ pub(in crate::config) struct Section<'a> {
 
 impl<'a> Section<'a> {
     /// The top level of a node's file.
-    pub fn of_file(root: &'a DeTable<'a>) -> Section<'a> {
+    pub(crate) fn of_file(root: &'a DeTable<'a>) -> Section<'a> {
         Section { name: "", at: 0, table: Some(root), known: Vec::new(), in_settings: false }
     }
 
     /// The top level of the cluster settings.
-    pub fn of_settings(root: &'a DeTable<'a>) -> Section<'a> {
+    pub(crate) fn of_settings(root: &'a DeTable<'a>) -> Section<'a> {
         Section { in_settings: true, ..Section::of_file(root) }
     }
 
     /// A table that the text does not have.
-    pub fn missing(key: &KeySpec) -> Section<'a> {
+    pub(crate) fn missing(key: &KeySpec) -> Section<'a> {
         Section { name: key.path(), at: 0, table: None, known: Vec::new(), in_settings: false }
     }
 
@@ -44,37 +44,41 @@ impl<'a> Section<'a> {
         Section { at, table: Some(table), in_settings: self.in_settings, ..Section::missing(key) }
     }
 
-    pub fn has(&self, key: &KeySpec) -> bool {
+    pub(crate) fn has(&self, key: &KeySpec) -> bool {
         self.find(key).is_some()
     }
 
     /// Offset of the key in the text, or of the table if it does not have the key.
-    pub fn position(&self, key: &KeySpec) -> usize {
+    pub(crate) fn position(&self, key: &KeySpec) -> usize {
         self.find(key).map_or(self.at, |value| value.span().start)
     }
 
     /// The key will not be reported as unknown, and is suggested for misspelled ones.
-    pub fn mark_known(&mut self, key: &'static KeySpec) {
+    pub(crate) fn mark_known(&mut self, key: &'static KeySpec) {
         self.known.push(key);
     }
 
     /// Parses the value of an optional key. `None`: the key is not there, or its value is invalid, which is reported.
-    pub fn read<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> Option<T> {
+    pub(crate) fn read<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> Option<T> {
         self.read_with(problems, key, key.parser())
     }
 
     /// Like [`Section::read`], for a key whose row has a default.
-    pub fn get<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> T {
+    pub(crate) fn get<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> T {
         self.read(problems, key).unwrap_or_else(|| key.default_value())
     }
 
     /// Like [`Section::read`], and reports if the key is missing.
-    pub fn require<T>(&mut self, problems: &mut Problems<'_>, key: &'static Key<Parser<T>>) -> Option<T> {
+    pub(crate) fn require<T>(
+        &mut self,
+        problems: &mut Problems<'_>,
+        key: &'static Key<Parser<T>>,
+    ) -> Option<T> {
         self.require_with(problems, key, key.parser())
     }
 
     /// Like [`Section::read`], for a key whose valid values depend on other keys.
-    pub fn read_with<T>(
+    pub(crate) fn read_with<T>(
         &mut self,
         problems: &mut Problems<'_>,
         key: &'static KeySpec,
@@ -90,7 +94,7 @@ impl<'a> Section<'a> {
     }
 
     /// Like [`Section::read_with`], and reports if the key is missing.
-    pub fn require_with<T>(
+    pub(crate) fn require_with<T>(
         &mut self,
         problems: &mut Problems<'_>,
         key: &'static KeySpec,
@@ -103,7 +107,7 @@ impl<'a> Section<'a> {
     }
 
     /// Reports a mistake in the value of the key, or that the key is missing.
-    pub fn report(&self, problems: &mut Problems<'_>, key: &KeySpec, mut fault: Fault) {
+    pub(crate) fn report(&self, problems: &mut Problems<'_>, key: &KeySpec, mut fault: Fault) {
         if let Some(value) = self.find(key) {
             hide_urls(value.get_ref(), &mut fault.what);
         }
@@ -111,7 +115,7 @@ impl<'a> Section<'a> {
     }
 
     /// The table `[key]`. If the text does not have it, an empty one.
-    pub fn table(&mut self, problems: &mut Problems<'_>, key: &'static KeySpec) -> Section<'a> {
+    pub(crate) fn table(&mut self, problems: &mut Problems<'_>, key: &'static KeySpec) -> Section<'a> {
         match self.value(key).map(Spanned::get_ref) {
             Some(DeValue::Table(table)) => return self.inner(key, self.position(key), table),
             Some(other) => {
@@ -124,7 +128,7 @@ impl<'a> Section<'a> {
     }
 
     /// The table `[key]`. `None`: the text does not have it.
-    pub fn optional_table(
+    pub(crate) fn optional_table(
         &mut self,
         problems: &mut Problems<'_>,
         key: &'static KeySpec,
@@ -134,7 +138,7 @@ impl<'a> Section<'a> {
     }
 
     /// All tables `[[key]]`.
-    pub fn tables(&mut self, problems: &mut Problems<'_>, key: &'static KeySpec) -> Vec<Section<'a>> {
+    pub(crate) fn tables(&mut self, problems: &mut Problems<'_>, key: &'static KeySpec) -> Vec<Section<'a>> {
         let name = key.path();
         let Some(list) = self.value(key) else { return Vec::new() };
         let fault = |value| {
@@ -158,7 +162,7 @@ impl<'a> Section<'a> {
     }
 
     /// Reports every key that was not read.
-    pub fn report_unknown_keys(&self, problems: &mut Problems<'_>) {
+    pub(crate) fn report_unknown_keys(&self, problems: &mut Problems<'_>) {
         for (key, _) in self.table.into_iter().flatten() {
             let word: &str = key.get_ref();
             if self.known.iter().any(|known| known.name() == word) {

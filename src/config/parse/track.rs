@@ -17,12 +17,12 @@ fn fault(key: &str, what: impl Into<String>) -> Fault {
 }
 
 /// Parses `track` of a `[[vrrp]]`.
-pub fn of_router(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
+pub(crate) fn of_router(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
     list("track", value)
 }
 
 /// Parses `checks` of a `[[vip]]`.
-pub fn of_vip(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
+pub(crate) fn of_vip(value: &DeValue<'_>) -> Result<Vec<Track>, Fault> {
     let tracks = match value {
         DeValue::String(_) => vec![entry("checks", value)?],
         _ => list("checks", value)?,

@@ -9,17 +9,17 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 use toml::de::DeValue;
 
-pub const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// Maximum number of words in a command: the program and its arguments.
 const MAX_WORDS: usize = 64;
 const MAX_RECIPIENTS: usize = 16;
 const MAX_PASSWORD: usize = 1024;
 /// Maximum number of ports in `balance`. Each has rules in the fence.
-pub const MAX_BALANCED_PORTS: usize = 16;
-pub const MAX_FINISH_PORTS: usize = 256;
+pub(crate) const MAX_BALANCED_PORTS: usize = 16;
+pub(crate) const MAX_FINISH_PORTS: usize = 256;
 
 /// Parses a text.
-pub fn text<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
+pub(crate) fn text<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
     move |value| match value {
         DeValue::String(text) => as_typed(text, &parse),
         other => Err(wrong_type("a text in quotes", other)),
@@ -27,7 +27,9 @@ pub fn text<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>
 }
 
 /// Parses a text, or each text of a list.
-pub fn texts<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>) -> Result<Vec<T>, Fault> {
+pub(crate) fn texts<T>(
+    parse: impl Fn(&str) -> Result<T, Fault>,
+) -> impl Fn(&DeValue<'_>) -> Result<Vec<T>, Fault> {
     move |value| match value {
         DeValue::String(one) => Ok(vec![as_typed(one, &parse)?]),
         DeValue::Array(all) => all.iter().map(|one| text(&parse)(one.get_ref())).collect(),
@@ -36,7 +38,9 @@ pub fn texts<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_
 }
 
 /// Parses a whole number in decimal notation, without quotes.
-pub fn number<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
+pub(crate) fn number<T>(
+    parse: impl Fn(&str) -> Result<T, Fault>,
+) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
     move |value| match value {
         DeValue::Integer(number) if number.radix() == 10 => parse(number.as_str()),
         DeValue::Integer(_) => {
@@ -50,7 +54,7 @@ pub fn number<T>(parse: impl Fn(&str) -> Result<T, Fault>) -> impl Fn(&DeValue<'
     }
 }
 
-pub fn boolean(value: &DeValue<'_>) -> Result<bool, Fault> {
+pub(crate) fn boolean(value: &DeValue<'_>) -> Result<bool, Fault> {
     match value {
         DeValue::Boolean(value) => Ok(*value),
         other => Err(wrong_type("true or false", other)),
@@ -58,18 +62,18 @@ pub fn boolean(value: &DeValue<'_>) -> Result<bool, Fault> {
 }
 
 /// Parses a number in a range that fits `T`.
-pub fn count<T: TryFrom<i32> + Default>(
+pub(crate) fn count<T: TryFrom<i32> + Default>(
     range: RangeInclusive<i32>,
 ) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
     number(move |text| Ok(within(text, range.clone())?.try_into().unwrap_or_default()))
 }
 
-pub fn time(range: RangeInclusive<Duration>) -> impl Fn(&DeValue<'_>) -> Result<Duration, Fault> {
+pub(crate) fn time(range: RangeInclusive<Duration>) -> impl Fn(&DeValue<'_>) -> Result<Duration, Fault> {
     text(move |text| values::duration(text, &range))
 }
 
 /// Parses one of a few words, each with its meaning.
-pub fn word<T: Copy>(known: &[(&str, T)]) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
+pub(crate) fn word<T: Copy>(known: &[(&str, T)]) -> impl Fn(&DeValue<'_>) -> Result<T, Fault> {
     text(move |word| {
         if let Some((_, meaning)) = known.iter().find(|(name, _)| *name == word) {
             return Ok(*meaning);
@@ -81,7 +85,7 @@ pub fn word<T: Copy>(known: &[(&str, T)]) -> impl Fn(&DeValue<'_>) -> Result<T, 
 }
 
 /// A program and its arguments. No shell splits them into words.
-pub fn command_line(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
+pub(crate) fn command_line(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
     let words: Vec<String> = texts(|word| Ok(word.to_owned()))(value)?;
     let ok = (1..=MAX_WORDS).contains(&words.len())
         && words.iter().all(|word| word.len() <= MAX_TEXT && !word.contains('\0'))
@@ -93,7 +97,7 @@ pub fn command_line(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
 }
 
 /// A program with its arguments. Its path must be absolute, because no shell searches for it.
-pub fn program(value: &DeValue<'_>) -> Result<Words, Fault> {
+pub(crate) fn program(value: &DeValue<'_>) -> Result<Words, Fault> {
     let words = command_line(value)?;
     if words[0].starts_with('/') {
         return Ok(words);
@@ -104,7 +108,7 @@ pub fn program(value: &DeValue<'_>) -> Result<Words, Fault> {
 }
 
 /// A program with its arguments, or a table that also names its user.
-pub fn notify_program(value: &DeValue<'_>) -> Result<Program, Fault> {
+pub(crate) fn notify_program(value: &DeValue<'_>) -> Result<Program, Fault> {
     let DeValue::Table(table) = value else { return Ok(Program { words: program(value)?, user: None }) };
     let fault = |what: String| Fault::new(what, "write { command = [\"/bin/x\", \"-a\"], user = \"USER\" }");
     let (mut words, mut user) = (None, None);
@@ -118,7 +122,7 @@ pub fn notify_program(value: &DeValue<'_>) -> Result<Program, Fault> {
     Ok(Program { words: words.ok_or_else(|| fault("command is missing".into()))?, user })
 }
 
-pub fn recipients(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
+pub(crate) fn recipients(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
     let all: Vec<String> = texts(mailbox)(value)?;
     let count = all.len();
     (1..=MAX_RECIPIENTS)
@@ -128,7 +132,7 @@ pub fn recipients(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
 }
 
 /// Names of nodes, each at most once.
-pub fn nodes(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
+pub(crate) fn nodes(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
     let names = texts(values::name)(value)?;
     let mut seen = BTreeSet::new();
     if let Some(name) = names.iter().find(|name| !seen.insert(*name)) {
@@ -138,7 +142,7 @@ pub fn nodes(value: &DeValue<'_>) -> Result<Vec<String>, Fault> {
 }
 
 /// The password is taken as written, and no message quotes it.
-pub fn mail_password(value: &DeValue<'_>) -> Result<Secret, Fault> {
+pub(crate) fn mail_password(value: &DeValue<'_>) -> Result<Secret, Fault> {
     let text = value
         .as_str()
         .filter(|text| (1..=MAX_PASSWORD).contains(&text.len()) && !text.contains(char::is_control));
@@ -147,7 +151,7 @@ pub fn mail_password(value: &DeValue<'_>) -> Result<Secret, Fault> {
 }
 
 /// A list of at most `max` TCP ports.
-pub fn tcp_ports(max: usize) -> impl Fn(&DeValue<'_>) -> Result<BTreeSet<u16>, Fault> {
+pub(crate) fn tcp_ports(max: usize) -> impl Fn(&DeValue<'_>) -> Result<BTreeSet<u16>, Fault> {
     move |value| match value {
         DeValue::Array(all) if all.len() <= max => {
             all.iter().map(|port| count(1..=65_535)(port.get_ref())).collect()
@@ -157,7 +161,7 @@ pub fn tcp_ports(max: usize) -> impl Fn(&DeValue<'_>) -> Result<BTreeSet<u16>, F
 }
 
 /// The type of the value, for messages.
-pub fn kind(value: &DeValue<'_>) -> &'static str {
+pub(crate) fn kind(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a text",
         DeValue::Integer(_) => "a number",

@@ -42,7 +42,7 @@ fn split(text: &str) -> Option<Parts<'_>> {
 }
 
 /// A URL with an IP address or `localhost`. Names are refused: with a name, a hanging resolver would look like a failed nginx.
-pub fn check_url(text: &str) -> Result<Url, Fault> {
+pub(crate) fn check_url(text: &str) -> Result<Url, Fault> {
     let fault = |remedy: &str| Fault::new("the URL cannot be checked", remedy);
     let Some(Parts { tls, default_port, authority, path }) = split(text) else {
         return Err(fault(&format!(
@@ -67,7 +67,7 @@ pub fn check_url(text: &str) -> Result<Url, Fault> {
 }
 
 /// A URL with a host name or IP address, and optionally a login.
-pub fn webhook_url(text: &str) -> Result<Webhook, Fault> {
+pub(crate) fn webhook_url(text: &str) -> Result<Webhook, Fault> {
     refuse_hidden(text)?;
     to_webhook(text).ok_or_else(|| {
         let remedy = format!("write {CHARACTERS}; percent-encode punctuation in a login");

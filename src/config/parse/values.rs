@@ -32,48 +32,48 @@ const HOST_ADDRESS: &str = "a unicast address that a host can have";
 ///
 /// # Errors
 /// The error for the text as it was written.
-pub fn as_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<T, E> {
+pub(crate) fn as_typed<T, E>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<T, E> {
     parse(text).or_else(|error| {
         parse(text.trim()).or_else(|_| parse(&text.trim().to_ascii_lowercase())).map_err(|_| error)
     })
 }
 
-pub fn name(text: &str) -> Result<String, Fault> {
+pub(crate) fn name(text: &str) -> Result<String, Fault> {
     let remedy = "use 1 to 63 letters a-z and digits, with hyphens only in between, for example lb1";
     units::check_name(text)
         .map(|()| text.to_owned())
         .map_err(|_| Fault::new(format!("{text:?} is not a node name"), remedy))
 }
 
-pub fn role(text: &str) -> Result<Role, Fault> {
+pub(crate) fn role(text: &str) -> Result<Role, Fault> {
     text.parse::<Role>().map_err(|_| Fault::expected("member or witness", text))
 }
 
-pub fn priority(text: &str) -> Result<Priority, Fault> {
+pub(crate) fn priority(text: &str) -> Result<Priority, Fault> {
     let number = text.parse::<u8>().ok().filter(|n| (1..=254).contains(n));
     number.map(Priority).ok_or_else(|| Fault::expected("a number from 1 to 254", text))
 }
 
-pub fn interface(text: &str) -> Result<String, Fault> {
+pub(crate) fn interface(text: &str) -> Result<String, Fault> {
     is_interface_name(text)
         .then(|| text.to_owned())
         .ok_or_else(|| Fault::expected("an interface name such as eth0", text))
 }
 
 /// IP address and UDP port of a node. Without a port, [`DEFAULT_PORT`].
-pub fn address(text: &str) -> Result<SocketAddr, Fault> {
+pub(crate) fn address(text: &str) -> Result<SocketAddr, Fault> {
     let bare = text.trim_start_matches('[').trim_end_matches(']');
     let parsed = text.parse().ok().or_else(|| bare.parse().ok().map(|ip| SocketAddr::new(ip, DEFAULT_PORT)));
     parsed.ok_or_else(|| Fault::expected("an address such as 10.0.0.11 or 10.0.0.11:7946", text))
 }
 
 /// Time after which an absent member is removed.
-pub fn forget_after(text: &str) -> Result<Duration, Fault> {
+pub(crate) fn forget_after(text: &str) -> Result<Duration, Fault> {
     duration(text, &(Duration::from_secs(10)..=Duration::from_secs(30 * 86_400)))
 }
 
 /// IP address and UDP port on which this node listens.
-pub fn node_address(text: &str) -> Result<SocketAddr, Fault> {
+pub(crate) fn node_address(text: &str) -> Result<SocketAddr, Fault> {
     let parsed = address(text)?;
     let ip = parsed.ip();
     if ip.is_unspecified() || ip.is_multicast() || parsed.port() == 0 {
@@ -84,18 +84,18 @@ pub fn node_address(text: &str) -> Result<SocketAddr, Fault> {
 }
 
 /// Unicast address of a VIP with its prefix length. Without a length, /32 or /128, as in keepalived.
-pub fn vip_address(text: &str) -> Result<IpNet, Fault> {
+pub(crate) fn vip_address(text: &str) -> Result<IpNet, Fault> {
     router_address(text).and_then(not_a_network)
 }
 
 /// Fails if this is the address of an IPv4 network, such as 10.0.0.0/24. Most often, that is a mistake.
-pub fn not_a_network(net: IpNet) -> Result<IpNet, Fault> {
+pub(crate) fn not_a_network(net: IpNet) -> Result<IpNet, Fault> {
     let is_network = matches!(net, IpNet::V4(v4) if v4.prefix_len() < 31 && v4.addr() == v4.network());
     if is_network { Err(Fault::expected(HOST_ADDRESS, &net.to_string())) } else { Ok(net) }
 }
 
 /// Like [`vip_address`], for a virtual router, which may have the lowest address of a network, as in keepalived.
-pub fn router_address(text: &str) -> Result<IpNet, Fault> {
+pub(crate) fn router_address(text: &str) -> Result<IpNet, Fault> {
     let parsed = text.parse().ok().or_else(|| text.parse().ok().map(|ip: IpAddr| IpNet::from(ip)));
     let net: IpNet =
         parsed.ok_or_else(|| Fault::expected("an address such as 10.0.0.100/24 or fd00::100/64", text))?;
@@ -108,7 +108,7 @@ pub fn router_address(text: &str) -> Result<IpNet, Fault> {
 }
 
 /// A time with its unit, such as `50ms`.
-pub fn duration(text: &str, range: &RangeInclusive<Duration>) -> Result<Duration, Fault> {
+pub(crate) fn duration(text: &str, range: &RangeInclusive<Duration>) -> Result<Duration, Fault> {
     let parsed = humantime::parse_duration(text).ok().filter(|time| range.contains(time));
     parsed.ok_or_else(|| {
         let (min, max) = (show(*range.start()), show(*range.end()));
@@ -125,7 +125,7 @@ pub(in crate::config) fn show(span: Duration) -> String {
 }
 
 /// Accepted HTTP status codes: `200-399`, or a list such as `200,204,301-302`.
-pub fn status(text: &str) -> Result<StatusSet, Fault> {
+pub(crate) fn status(text: &str) -> Result<StatusSet, Fault> {
     let one = |part: &str| {
         let (from, to) = part.split_once('-').unwrap_or((part, part));
         let (from, to): (u16, u16) = (from.trim().parse().ok()?, to.trim().parse().ok()?);
@@ -137,51 +137,51 @@ pub fn status(text: &str) -> Result<StatusSet, Fault> {
         .ok_or_else(|| Fault::expected("status codes such as \"200-399\" or \"200,204,301-302\"", text))
 }
 
-pub fn socket_address(text: &str) -> Result<SocketAddr, Fault> {
+pub(crate) fn socket_address(text: &str) -> Result<SocketAddr, Fault> {
     text.parse().map_err(|_| Fault::expected("IP:PORT", text))
 }
 
-pub fn within(text: &str, range: RangeInclusive<i32>) -> Result<i32, Fault> {
+pub(crate) fn within(text: &str, range: RangeInclusive<i32>) -> Result<i32, Fault> {
     text.parse()
         .ok()
         .filter(|n| range.contains(n))
         .ok_or_else(|| Fault::expected(format!("a number from {} to {}", range.start(), range.end()), text))
 }
 
-pub fn odd_voters(text: &str) -> Result<usize, Fault> {
+pub(crate) fn odd_voters(text: &str) -> Result<usize, Fault> {
     let number = text.parse::<usize>().ok().filter(|n| n % 2 == 1 && *n <= MAX_VOTERS);
     number.ok_or_else(|| Fault::expected("1, 3, 5 or 7", text))
 }
 
-pub fn level(text: &str) -> Result<u8, Fault> {
+pub(crate) fn level(text: &str) -> Result<u8, Fault> {
     let level = text.parse().ok().filter(|level| *level == INIT_LEVEL);
     level.ok_or_else(|| Fault::expected(INIT_LEVEL, text))
 }
 
 /// The values of `cluster.profile`, from the shortest lease to the longest.
-pub fn profiles() -> impl Iterator<Item = (&'static str, Timers)> {
+pub(crate) fn profiles() -> impl Iterator<Item = (&'static str, Timers)> {
     let ms = Duration::from_millis;
     [("aggressive", 5, 50), ("fast", 15, 150), ("lan", 50, 500), ("wan", 200, 2000)]
         .into_iter()
         .map(move |(name, advert, lease)| (name, Timers { advert: ms(advert), lease: ms(lease) }))
 }
 
-pub fn profile(text: &str) -> Result<Timers, Fault> {
+pub(crate) fn profile(text: &str) -> Result<Timers, Fault> {
     let found = profiles().find(|(name, _)| *name == text).map(|(_, timers)| timers);
     found.ok_or_else(|| Fault::expected("lan, fast, aggressive or wan", text))
 }
 
-pub fn ip(text: &str) -> Result<IpAddr, Fault> {
+pub(crate) fn ip(text: &str) -> Result<IpAddr, Fault> {
     text.parse().map_err(|_| Fault::expected("an IP address such as 10.0.0.1", text))
 }
 
-pub fn absolute(text: &str) -> Result<PathBuf, Fault> {
+pub(crate) fn absolute(text: &str) -> Result<PathBuf, Fault> {
     let path = PathBuf::from(text);
     if path.is_absolute() { Ok(path) } else { Err(Fault::expected("an absolute path", text)) }
 }
 
 /// Name of a VIP, virtual router, group or hook.
-pub fn vip_name(text: &str) -> Result<String, Fault> {
+pub(crate) fn vip_name(text: &str) -> Result<String, Fault> {
     let legal = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
     let ok = (1..=MAX_NAME).contains(&text.len()) && text.chars().all(legal);
     ok.then(|| text.to_owned()).ok_or_else(|| {
@@ -190,7 +190,7 @@ pub fn vip_name(text: &str) -> Result<String, Fault> {
     })
 }
 
-pub fn check_name(name: &str) -> Result<String, Fault> {
+pub(crate) fn check_name(name: &str) -> Result<String, Fault> {
     let legal = |c: char| c.is_ascii_alphanumeric() || "-_. ".contains(c);
     let ok = (1..=MAX_CHECK_NAME).contains(&name.len()) && name.chars().all(legal) && name.trim() == name;
     ok.then(|| name.to_owned()).ok_or_else(|| {
@@ -199,30 +199,30 @@ pub fn check_name(name: &str) -> Result<String, Fault> {
     })
 }
 
-pub fn hex(text: &str) -> Result<Vec<u8>, Fault> {
+pub(crate) fn hex(text: &str) -> Result<Vec<u8>, Fault> {
     let bytes = HEXLOWER_PERMISSIVE.decode(text.replace(' ', "").as_bytes());
     bytes.map_err(|_| Fault::expected("pairs of hexadecimal digits", text))
 }
 
-pub fn md5(text: &str) -> Result<[u8; 16], Fault> {
+pub(crate) fn md5(text: &str) -> Result<[u8; 16], Fault> {
     hex(text)?.try_into().map_err(|_| Fault::expected("the 32 digits that md5sum prints", text))
 }
 
-pub fn host(text: &str) -> Result<String, Fault> {
+pub(crate) fn host(text: &str) -> Result<String, Fault> {
     let legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     let ok = (1..=253).contains(&text.len()) && text.bytes().all(legal);
     ok.then(|| text.to_owned()).ok_or_else(|| Fault::expected("a host name such as www.example.com", text))
 }
 
 /// Any text that is not empty and not too long.
-pub fn short_text(text: &str) -> Result<String, Fault> {
+pub(crate) fn short_text(text: &str) -> Result<String, Fault> {
     let ok = (1..=MAX_TEXT).contains(&text.len());
     ok.then(|| text.to_owned())
         .ok_or_else(|| Fault::new(format!("{} bytes", text.len()), format!("write 1 to {MAX_TEXT} bytes")))
 }
 
 /// A size in bytes: `64MiB`, `1GB` or `100000`. As in nginx, `64m` means `64MiB`.
-pub fn bytes(text: &str) -> Result<u64, Fault> {
+pub(crate) fn bytes(text: &str) -> Result<u64, Fault> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
     let factor: Option<u64> = match unit.trim().to_ascii_lowercase().as_str() {
@@ -241,7 +241,7 @@ pub fn bytes(text: &str) -> Result<u64, Fault> {
 }
 
 /// Host and port of the mail server.
-pub fn mail_server(text: &str) -> Result<(String, u16), Fault> {
+pub(crate) fn mail_server(text: &str) -> Result<(String, u16), Fault> {
     let parts = split_port(text).filter(|(host, _)| is_host(without_brackets(host)));
     let parts = parts.map(|(host, port)| (without_brackets(host).to_owned(), port));
     parts.ok_or_else(|| Fault::expected("HOST:PORT", text))
@@ -264,23 +264,23 @@ pub(super) fn is_host(host: &str) -> bool {
     host.parse::<std::net::IpAddr>().is_ok() || ((1..=253).contains(&host.len()) && host.bytes().all(name))
 }
 
-pub fn is_mailbox(text: &str) -> bool {
+pub(crate) fn is_mailbox(text: &str) -> bool {
     let parts = text.rsplit_once('@').filter(|(local, domain)| !local.is_empty() && !domain.is_empty());
     parts.is_some() && text.len() <= 254 && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-pub fn mailbox(text: &str) -> Result<String, Fault> {
+pub(crate) fn mailbox(text: &str) -> Result<String, Fault> {
     is_mailbox(text)
         .then(|| text.to_owned())
         .ok_or_else(|| Fault::expected("a mail address such as admin@example.com", text))
 }
 
-pub fn unicast_peer(text: &str) -> Result<UnicastPeer, Fault> {
+pub(crate) fn unicast_peer(text: &str) -> Result<UnicastPeer, Fault> {
     text.parse()
         .map_err(|()| Fault::expected("an address such as \"10.0.0.12 min_ttl 254 max_ttl 255\"", text))
 }
 
-pub fn vrrp_version(text: &str) -> Result<Version, Fault> {
+pub(crate) fn vrrp_version(text: &str) -> Result<Version, Fault> {
     match text {
         "2" => Ok(Version::V2),
         "3" => Ok(Version::V3),
@@ -289,7 +289,7 @@ pub fn vrrp_version(text: &str) -> Result<Version, Fault> {
 }
 
 /// The message does not show the password.
-pub fn vrrp_password(text: &str) -> Result<Secret, Fault> {
+pub(crate) fn vrrp_password(text: &str) -> Result<Secret, Fault> {
     let ok = (1..=MAX_VRRP_PASSWORD).contains(&text.len()) && text.is_ascii();
     ok.then(|| Secret::from(text)).ok_or_else(|| {
         let remedy = format!("write 1 to {MAX_VRRP_PASSWORD} ASCII characters");
@@ -297,28 +297,28 @@ pub fn vrrp_password(text: &str) -> Result<Secret, Fault> {
     })
 }
 
-pub fn server_address(text: &str) -> Result<SocketAddr, Fault> {
+pub(crate) fn server_address(text: &str) -> Result<SocketAddr, Fault> {
     let with_port = text.parse().map(|socket: SocketAddr| (socket.ip(), socket.port()));
     let address = with_port.or_else(|_| text.parse().map(|ip: IpAddr| (ip, 0)));
     address.map(SocketAddr::from).map_err(|_| Fault::expected("IP or IP:PORT", text))
 }
 
-pub fn one_of<T: Copy>(word: &str, known: &[(&str, T)]) -> Result<T, Fault> {
+pub(crate) fn one_of<T: Copy>(word: &str, known: &[(&str, T)]) -> Result<T, Fault> {
     known.iter().find(|(name, _)| *name == word).map(|(_, value)| *value).ok_or_else(|| {
         let names: Vec<&str> = known.iter().map(|(name, _)| *name).collect();
         Fault::new(format!("unknown value {word:?}"), format!("write one of: {}", names.join(", ")))
     })
 }
 
-pub fn protocol(word: &str) -> Result<Protocol, Fault> {
+pub(crate) fn protocol(word: &str) -> Result<Protocol, Fault> {
     one_of(word, &Protocol::ALL.map(|protocol| (protocol.as_str(), protocol)))
 }
 
-pub fn forwarding(word: &str) -> Result<Forwarding, Fault> {
+pub(crate) fn forwarding(word: &str) -> Result<Forwarding, Fault> {
     one_of(word, &Forwarding::ALL.map(|method| (method.as_str(), method)))
 }
 
-pub fn scheduler(word: &str) -> Result<&'static str, Fault> {
+pub(crate) fn scheduler(word: &str) -> Result<&'static str, Fault> {
     one_of(word, &SCHEDULERS.iter().map(|name| (*name, *name)).collect::<Vec<_>>())
 }
 

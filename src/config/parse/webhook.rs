@@ -12,7 +12,7 @@ const MAX_VALUE: usize = 8192;
 /// The HTTP client sets these headers.
 const RESERVED: [&str; 4] = ["connection", "content-length", "expect", "transfer-encoding"];
 
-pub fn headers(value: &DeValue<'_>) -> Result<Headers, Fault> {
+pub(crate) fn headers(value: &DeValue<'_>) -> Result<Headers, Fault> {
     let fault = |what: String| Fault::new(what, "write headers = { Authorization = \"Bearer TOKEN\" }");
     let Some(table) = value.as_table().filter(|table| table.len() <= MAX_HEADERS) else {
         return Err(fault(format!("expected a table with up to {MAX_HEADERS} headers")));
@@ -40,7 +40,7 @@ pub fn headers(value: &DeValue<'_>) -> Result<Headers, Fault> {
 }
 
 /// The URL of an HTTP proxy, or `none`. The scheme `http://` is optional.
-pub fn proxy(text: &str) -> Result<Proxy, Fault> {
+pub(crate) fn proxy(text: &str) -> Result<Proxy, Fault> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(Proxy::None);
     }
@@ -54,7 +54,7 @@ pub fn proxy(text: &str) -> Result<Proxy, Fault> {
 impl Proxy {
     /// Returns `None` if the text is not a valid value of the key `proxy`.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Proxy> {
+    pub(crate) fn parse(text: &str) -> Option<Proxy> {
         proxy(text).ok()
     }
 }

@@ -5,8 +5,8 @@ mod route;
 mod rule;
 mod table;
 
-pub use route::{Hop, Position, Preference, Route, RouteKind};
-pub use rule::{Action, Rule};
+pub(crate) use route::{Hop, Position, Preference, Route, RouteKind};
+pub(crate) use rule::{Action, Rule};
 
 use super::interfaces::is_interface_name;
 use ipnet::IpNet;

@@ -92,7 +92,7 @@ pub struct Hop {
 impl Route {
     /// Two routes of a host must differ in this, unless the later one has a [`Position`].
     #[must_use]
-    pub fn key(&self) -> (IpNet, u32, u32, u8) {
+    pub(crate) fn key(&self) -> (IpNet, u32, u32, u8) {
         (self.to, self.table, self.metric, self.tos)
     }
 }
@@ -123,7 +123,7 @@ enum Target {
 }
 
 /// Parses a route. `ipv6` is its family if it contains no address.
-pub fn read(text: &str, ipv6: bool) -> Result<Route, String> {
+pub(crate) fn read(text: &str, ipv6: bool) -> Result<Route, String> {
     let mut words = Words::new(text);
     let mut draft = Draft { hops: vec![Hop::default()], ..Draft::default() };
     while let Some(word) = words.rest.next() {

@@ -57,7 +57,7 @@ pub struct Rule {
 impl Rule {
     /// Two rules of a host must differ in this.
     #[must_use]
-    pub fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         format!("{:?}", Rule { text: String::new(), ..self.clone() })
     }
 }
@@ -82,7 +82,7 @@ struct Draft {
 }
 
 /// Parses a rule. `ipv6` is its family if it contains no address.
-pub fn read(text: &str, ipv6: bool) -> Result<Rule, String> {
+pub(crate) fn read(text: &str, ipv6: bool) -> Result<Rule, String> {
     let mut words = Words::new(text);
     let mut draft = Draft::default();
     while let Some(word) = words.rest.next() {

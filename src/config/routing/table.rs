@@ -11,10 +11,10 @@ const FILES: [&str; 3] =
 /// Directory with further files, which end with `.conf`.
 const DIRECTORY: &str = "/etc/iproute2/rt_tables.d";
 
-pub const MAIN: u32 = 254;
+pub(crate) const MAIN: u32 = 254;
 
 /// The number of a table that is given by its name or number.
-pub fn table(text: &str) -> Result<u32, String> {
+pub(crate) fn table(text: &str) -> Result<u32, String> {
     let known = KNOWN.iter().find(|(name, _)| *name == text).map(|(_, number)| *number);
     let named = || files().iter().find_map(|file| find(&fs::read_to_string(file).ok()?, text));
     let found = known.or_else(|| number(text)).or_else(named).filter(|number| *number > 0);

@@ -17,7 +17,7 @@ impl Config {
     ///
     /// # Errors
     /// The file cannot be read, is larger than 4 MiB, is not UTF-8, or has mistakes.
-    pub fn load(path: &Path, settings: Option<&Settings>) -> Result<Config, ConfigError> {
+    pub(crate) fn load(path: &Path, settings: Option<&Settings>) -> Result<Config, ConfigError> {
         Config::parse_with(&error::read(path)?, path, settings)
     }
 
@@ -30,7 +30,11 @@ impl Config {
     ///
     /// # Errors
     /// The text or the cluster settings have mistakes, or they do not fit together.
-    pub fn parse_with(text: &str, path: &Path, settings: Option<&Settings>) -> Result<Config, ConfigError> {
+    pub(crate) fn parse_with(
+        text: &str,
+        path: &Path,
+        settings: Option<&Settings>,
+    ) -> Result<Config, ConfigError> {
         let settings = settings.map(ParsedSettings::parse).transpose()?;
         config(text, path, settings.as_ref(), &Copies::default())
     }

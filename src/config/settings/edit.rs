@@ -25,7 +25,7 @@ const MAX_LINES: usize = 10;
 
 /// The shared tables of a file before and after an edit.
 #[derive(Debug, Clone)]
-pub struct Edit {
+pub(crate) struct Edit {
     old: Shared,
     new: Shared,
     /// The edited file, for the lines of conflicts.
@@ -35,7 +35,7 @@ pub struct Edit {
 
 /// What an edit makes of the cluster settings.
 #[derive(Debug, Default)]
-pub struct Merged {
+pub(crate) struct Merged {
     /// The new settings. `None`: they stay as they are.
     pub text: Option<String>,
     /// A line for each change.
@@ -71,7 +71,12 @@ impl Edit {
     ///
     /// # Errors
     /// If the shared tables have mistakes.
-    pub fn new(before: &str, only_for_host: &[VipId], file: &str, path: &Path) -> Result<Edit, ConfigError> {
+    pub(crate) fn new(
+        before: &str,
+        only_for_host: &[VipId],
+        file: &str,
+        path: &Path,
+    ) -> Result<Edit, ConfigError> {
         let new = Shared::of_file(file, path)?;
         // What a later release has stored may have keys that this one lacks.
         let mut old = Shared::of_settings(before).unwrap_or_else(|_| new.clone());
@@ -97,7 +102,7 @@ impl Edit {
 
     /// Whether the file has other timers than before.
     #[must_use]
-    pub fn changes_timers(&self) -> bool {
+    pub(crate) fn changes_timers(&self) -> bool {
         let differs = |key: &&str| self.old.cluster.get(key) != self.new.cluster.get(key);
         !self.new.is_empty() && TIMERS.iter().any(differs)
     }
@@ -106,7 +111,7 @@ impl Edit {
     ///
     /// # Errors
     /// A line for each conflict, with both values, and the remedy.
-    pub fn merge(&self, settings: &ParsedSettings<'_>) -> Result<Merged, String> {
+    pub(crate) fn merge(&self, settings: &ParsedSettings<'_>) -> Result<Merged, String> {
         if self.old == self.new || self.old.is_empty() && self.new.is_empty() {
             return Ok(Merged::default());
         }
@@ -304,7 +309,7 @@ fn set_keys(table: &mut dyn TableLike, changes: &[(String, Option<Value>)]) {
 ///
 /// # Errors
 /// If the settings cannot be read.
-pub fn differences(file: &Shared, settings: &str) -> Result<Vec<String>, ConfigError> {
+pub(crate) fn differences(file: &Shared, settings: &str) -> Result<Vec<String>, ConfigError> {
     let all = compare(file, &Shared::of_settings(settings)?, ["in this file", "in the cluster settings"]);
     Ok(shortened(all.into_iter().map(|(_, line)| line).collect()))
 }

@@ -83,7 +83,7 @@ pub(super) fn read<'t>(
 
 /// Returns true if this release understands the cluster settings. They may still not fit a node's own file.
 #[must_use]
-pub fn is_readable(settings: &Settings) -> bool {
+pub(crate) fn is_readable(settings: &Settings) -> bool {
     let Ok(settings) = ParsedSettings::parse(settings) else { return false };
     read(&settings, &any_node(), &[], Path::new("/"), &Copies::default()).is_ok()
 }
@@ -92,7 +92,7 @@ pub fn is_readable(settings: &Settings) -> bool {
 ///
 /// # Errors
 /// If these tables have mistakes.
-pub fn cluster_and_vips(text: &str, path: &Path) -> Result<(Cluster, Vec<Vip>), ConfigError> {
+pub(crate) fn cluster_and_vips(text: &str, path: &Path) -> Result<(Cluster, Vec<Vip>), ConfigError> {
     shared_tables(&syntax(text, path)?, Problems::new(text, path))
 }
 
@@ -110,7 +110,7 @@ pub(super) fn shared_tables<'t>(
 /// For each VIP of the cluster settings, the position of the file's VIP that has one of its addresses. If there is
 /// none, that of the VIP with the same name.
 #[must_use]
-pub fn counterparts(vips: &[Vip], own: &[Vip]) -> Vec<Option<usize>> {
+pub(crate) fn counterparts(vips: &[Vip], own: &[Vip]) -> Vec<Option<usize>> {
     let by_ip: BTreeMap<_, usize> =
         own.iter().enumerate().flat_map(|(at, vip)| vip.ips().map(move |ip| (ip, at))).collect();
     let found: Vec<Option<usize>> =

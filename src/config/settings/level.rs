@@ -23,13 +23,13 @@ impl Default for Need {
 
 /// The highest level that this program has.
 #[must_use]
-pub fn own() -> Level {
+pub(crate) fn own() -> Level {
     Level(Level::NEWEST.0 + u8::from(MADE_UP_KEY.is_some()))
 }
 
 /// The level that members must have to read these cluster settings. Unknown keys are ignored.
 #[must_use]
-pub fn of_parsed(settings: &ParsedSettings<'_>) -> Need {
+pub(crate) fn of_parsed(settings: &ParsedSettings<'_>) -> Need {
     let made_up = MADE_UP_KEY.as_deref().map(|key| (own(), key));
     let new_keys = key::all().filter(|key| key.level() > Level::OLDEST).map(|key| (key.level(), key.path()));
     highest(settings, new_keys.chain(made_up))
@@ -47,7 +47,7 @@ pub fn of_settings(text: &str) -> Need {
 
 /// The level that members must have to read the settings in this cluster document.
 #[must_use]
-pub fn of_document(document: &Document) -> Need {
+pub(crate) fn of_document(document: &Document) -> Need {
     of_settings(&document.settings.text)
 }
 

@@ -14,7 +14,7 @@ type Part = (Vec<Range<usize>>, String);
 impl Config {
     /// Texts such as `line 12: url of check nginx`. `read` makes the configuration from another text of the file.
     #[must_use]
-    pub fn needless_lines(&self, file: &str, read: impl Fn(&str) -> Option<Config>) -> Vec<String> {
+    pub(crate) fn needless_lines(&self, file: &str, read: impl Fn(&str) -> Option<Config>) -> Vec<String> {
         let Ok(root) = DeTable::parse(file).map(Spanned::into_inner) else { return Vec::new() };
         let is_same_without = |remove: &dyn Fn(&mut toml::Table)| {
             let mut tables = file.parse().unwrap_or_default();
@@ -64,7 +64,7 @@ impl Config {
 
     /// A note for each list of routes or rules in the file that is not in force.
     #[must_use]
-    pub fn outdated_copies(&self, file: &str) -> Vec<String> {
+    pub(crate) fn outdated_copies(&self, file: &str) -> Vec<String> {
         let Ok(root) = DeTable::parse(file) else { return Vec::new() };
         let note = |(_, what): Part| {
             format!("{what}: the file has an outdated copy; the cluster settings are in force")
@@ -74,7 +74,7 @@ impl Config {
 
     /// Notes about checks that count for no VIP, and about notify programs in `file` whose VIP is gone.
     #[must_use]
-    pub fn unused_parts(&self, file: &str) -> Vec<String> {
+    pub(crate) fn unused_parts(&self, file: &str) -> Vec<String> {
         let mut notes = Vec::new();
         if self.node.role == Role::Witness || self.vips.is_empty() {
             return notes;

@@ -27,7 +27,7 @@ const WITHOUT_SHARED: &str = "
 
 /// Options of `haclusterd init` and `haclusterd join`.
 #[derive(Debug, Clone)]
-pub struct NewNode {
+pub(crate) struct NewNode {
     pub name: String,
     pub listen: SocketAddr,
     pub second_listen: Option<SocketAddr>,
@@ -55,13 +55,13 @@ impl NewNode {
     /// `None`: this node creates the cluster, with `self.vips`. Empty: the cluster has cluster settings, which the node gets
     /// after it has joined.
     #[must_use]
-    pub fn to_toml(&self, shared: Option<&str>) -> String {
+    pub(crate) fn to_toml(&self, shared: Option<&str>) -> String {
         self.without_check(shared) + &self.nginx() + self.haproxy()
     }
 
     /// Like [`NewNode::to_toml`], but without what only repeats a check in the cluster `settings`.
     #[must_use]
-    pub fn to_toml_beside(&self, shared: Option<&str>, settings: &str) -> String {
+    pub(crate) fn to_toml_beside(&self, shared: Option<&str>, settings: &str) -> String {
         let haproxy = if named_check(settings, "haproxy").is_none() { self.haproxy() } else { "" };
         self.without_check(shared) + &self.nginx_beside(settings) + haproxy
     }
@@ -126,7 +126,7 @@ impl NewNode {
 
     /// The checks for the cluster settings, or an empty text. They leave out what only applies to this host.
     #[must_use]
-    pub fn shared_check(&self) -> String {
+    pub(crate) fn shared_check(&self) -> String {
         if !self.nginx {
             return self.haproxy().into();
         }

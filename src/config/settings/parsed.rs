@@ -17,7 +17,7 @@ use toml::{Table, Value};
 /// Each value knows its place in the text, so that errors can name lines. To change the settings, use a
 /// [`Draft`](super::settle::Draft).
 #[derive(Debug)]
-pub struct ParsedSettings<'t> {
+pub(crate) struct ParsedSettings<'t> {
     version: u64,
     text: &'t str,
     root: DeTable<'t>,
@@ -26,7 +26,7 @@ pub struct ParsedSettings<'t> {
 impl<'t> ParsedSettings<'t> {
     /// # Errors
     /// If the text is not TOML.
-    pub fn parse(settings: &'t Settings) -> Result<Self, ConfigError> {
+    pub(crate) fn parse(settings: &'t Settings) -> Result<Self, ConfigError> {
         let root = syntax(&settings.text, &label(settings.version))?;
         Ok(ParsedSettings { version: settings.version, text: &settings.text, root })
     }
@@ -35,17 +35,17 @@ impl<'t> ParsedSettings<'t> {
     ///
     /// # Errors
     /// If the text is not TOML.
-    pub fn of_text(text: &'t str) -> Result<Self, ConfigError> {
+    pub(crate) fn of_text(text: &'t str) -> Result<Self, ConfigError> {
         Ok(ParsedSettings { version: 0, text, root: syntax(text, Path::new(LABEL))? })
     }
 
     #[must_use]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version
     }
 
     #[must_use]
-    pub fn text(&self) -> &'t str {
+    pub(crate) fn text(&self) -> &'t str {
         self.text
     }
 
@@ -53,19 +53,19 @@ impl<'t> ParsedSettings<'t> {
     ///
     /// # Errors
     /// If these tables have mistakes.
-    pub fn cluster_and_vips(&self) -> Result<(Cluster, Vec<Vip>), ConfigError> {
+    pub(crate) fn cluster_and_vips(&self) -> Result<(Cluster, Vec<Vip>), ConfigError> {
         for_node::shared_tables(&self.root, Problems::new(self.text, Path::new(LABEL)))
     }
 
     /// The name and the keys of each check.
     #[must_use]
-    pub fn checks(&self) -> Vec<(String, Table)> {
+    pub(crate) fn checks(&self) -> Vec<(String, Table)> {
         self.tables("check").map(|check| (shared::name_of(check), plain_table(check))).collect()
     }
 
     /// Whether there is a check of this kind, such as `nginx`.
     #[must_use]
-    pub fn has_check_of_kind(&self, kind: &str) -> bool {
+    pub(crate) fn has_check_of_kind(&self, kind: &str) -> bool {
         self.tables("check").any(|check| shared::word(check, "kind") == kind)
     }
 

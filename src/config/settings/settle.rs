@@ -7,16 +7,16 @@ mod public;
 mod replacement;
 mod summary;
 
-pub use public::without_secrets;
-pub use replacement::{Replacement, keeps_tables, repeats};
+pub(crate) use public::without_secrets;
+pub(crate) use replacement::{Replacement, keeps_tables, repeats};
 use std::fmt;
-pub use summary::summary;
+pub(crate) use summary::summary;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, RawString, Table, TomlError, Value};
 
 const VERSION: &str = "version";
 
 /// Parses an operator's text. Unlike a [`TomlError`], the error does not quote the line, which may have a secret.
-pub fn parse(text: &str) -> Result<DocumentMut, String> {
+pub(crate) fn parse(text: &str) -> Result<DocumentMut, String> {
     text.parse().map_err(|error: TomlError| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = 1 + before.filter(|byte| *byte == b'\n').count();
@@ -25,7 +25,7 @@ pub fn parse(text: &str) -> Result<DocumentMut, String> {
 }
 
 /// Adds the version at the top, so that the text an operator edits names the version it was made from.
-pub fn with_version(text: &str, version: u64) -> Result<String, String> {
+pub(crate) fn with_version(text: &str, version: u64) -> Result<String, String> {
     let mut document = parse(text.trim_start())?;
     document.remove(VERSION);
 
@@ -36,19 +36,19 @@ pub fn with_version(text: &str, version: u64) -> Result<String, String> {
 
 /// Cluster settings that are being edited. They display as the text to store.
 #[derive(Debug, Clone)]
-pub struct Draft {
+pub(crate) struct Draft {
     document: DocumentMut,
 }
 
 impl Draft {
     /// # Errors
     /// If the text is not TOML.
-    pub fn parse(text: &str) -> Result<Draft, String> {
+    pub(crate) fn parse(text: &str) -> Result<Draft, String> {
         Ok(Draft { document: parse(text)? })
     }
 
     /// Adds a `[[vip]]`, as a command has sent it, below all other tables and comments.
-    pub fn add_vip(&mut self, section: &str) {
+    pub(crate) fn add_vip(&mut self, section: &str) {
         let comments = self.document.trailing().as_str().unwrap_or_default().to_owned();
         let vips = self.document.entry("vip").or_insert(Item::ArrayOfTables(ArrayOfTables::new()));
         let (Some(vips), Some(mut vip)) = (vips.as_array_of_tables_mut(), single_vip(section)) else {
@@ -66,7 +66,7 @@ impl Draft {
     }
 
     /// Removes the keys in `clear` from a `[[vip]]`, and sets `keys`. `index` is the VIP's position, from 0.
-    pub fn set_vip_keys(&mut self, index: usize, keys: &Table, clear: &[String]) {
+    pub(crate) fn set_vip_keys(&mut self, index: usize, keys: &Table, clear: &[String]) {
         let vip = self.document.get_mut("vip").and_then(|all| all.get_mut(index)?.as_table_like_mut());
         let Some(vip) = vip else { return };
 
@@ -82,7 +82,7 @@ impl Draft {
     }
 
     /// `index` is the VIP's position, from 0.
-    pub fn remove_vip(&mut self, index: usize) {
+    pub(crate) fn remove_vip(&mut self, index: usize) {
         remove_vip(&mut self.document, index);
     }
 }

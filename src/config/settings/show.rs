@@ -14,7 +14,7 @@ use toml::Value;
 
 /// What a node's file and the cluster settings say, and the configuration that was made of them.
 #[derive(Debug)]
-pub struct Sources<'c> {
+pub(crate) struct Sources<'c> {
     config: &'c Config,
     file: toml::Table,
     settings: toml::Table,
@@ -23,7 +23,7 @@ pub struct Sources<'c> {
 impl Sources<'_> {
     /// `settings`: empty if there are none.
     #[must_use]
-    pub fn new<'c>(config: &'c Config, file: &str, settings: &str) -> Sources<'c> {
+    pub(crate) fn new<'c>(config: &'c Config, file: &str, settings: &str) -> Sources<'c> {
         Sources {
             config,
             file: file.parse().unwrap_or_default(),
@@ -33,7 +33,7 @@ impl Sources<'_> {
 
     /// All tables. Secrets are hidden.
     #[must_use]
-    pub fn tables(&self) -> Vec<ConfigTable> {
+    pub(crate) fn tables(&self) -> Vec<ConfigTable> {
         let Config { node, cluster, vips, .. } = self.config;
         let mut own = Values::of(self.file.get("node"), Origin::File);
         own.or_default(key::node::ROLE, node.role.as_str());
@@ -85,7 +85,7 @@ impl Sources<'_> {
     /// A digest of what the node's file adds to each check, hook and mail, by labels such as `check app`. Nodes with the
     /// same digests behave in the same way.
     #[must_use]
-    pub fn digests(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn digests(&self) -> BTreeMap<String, u64> {
         let digest = |text: String| {
             let mut hasher = siphasher::sip::SipHasher13::new();
             hasher.write(text.as_bytes());
@@ -123,7 +123,7 @@ impl Sources<'_> {
 
     /// The keys for which the node's file has other values than the cluster settings, such as `url of check nginx`.
     #[must_use]
-    pub fn overrides(&self) -> Vec<String> {
+    pub(crate) fn overrides(&self) -> Vec<String> {
         let mut keys = Vec::new();
         for (label, values) in self.alerts_and_checks() {
             let shared = find(&self.settings, &label).and_then(Value::as_table).into_iter().flatten();
@@ -161,7 +161,7 @@ impl Sources<'_> {
 
     /// The keys of checks, hooks and mail that the `old` file had, and that now come from the cluster settings.
     #[must_use]
-    pub fn inherited_since(&self, old: &Sources<'_>) -> Vec<String> {
+    pub(crate) fn inherited_since(&self, old: &Sources<'_>) -> Vec<String> {
         let mut keys = Vec::new();
         for (label, values) in self.alerts_and_checks() {
             let Some(before) = find(&old.file, &label) else { continue };

@@ -11,7 +11,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 /// Begins the cluster settings that `init` makes. Stored settings and operators' files are recognized by this wording.
-pub const SETTINGS_HEADER: &str = "# The settings of all nodes. To change them: haclusterd settings edit\n";
+pub(crate) const SETTINGS_HEADER: &str =
+    "# The settings of all nodes. To change them: haclusterd settings edit\n";
 const VIP: &str = "\n[[vip]]\n";
 
 impl Config {
@@ -32,7 +33,7 @@ impl Config {
 
     /// The first cluster settings of a cluster that this node creates. `checks`: further tables.
     #[must_use]
-    pub fn first_settings(&self, checks: &str) -> String {
+    pub(crate) fn first_settings(&self, checks: &str) -> String {
         let cluster = Cluster { level: Some(INIT_LEVEL), ..self.cluster.clone() };
         let mut text = SETTINGS_HEADER.to_owned() + &cluster.to_toml();
         for vip in &self.vips {
@@ -49,7 +50,7 @@ impl Config {
 
 /// The text of a new `[[vip]]`. Without `name`, the VIP is named after its first address.
 #[must_use]
-pub fn vip_section(name: Option<&str>, addresses: &[IpNet], preempt: bool, delay: Duration) -> String {
+pub(crate) fn vip_section(name: Option<&str>, addresses: &[IpNet], preempt: bool, delay: Duration) -> String {
     let name = name.map(|name| text_line(key::vip::NAME, name)).unwrap_or_default();
     [VIP, &name, &list(key::vip::ADDRESSES, addresses), &preemption(preempt, delay)].concat()
 }
@@ -182,7 +183,7 @@ pub(super) fn shared_vip(vip: &Vip) -> String {
 impl Announce {
     /// The line for a `[[vip]]`. Empty for the default.
     #[must_use]
-    pub fn to_toml(self) -> String {
+    pub(crate) fn to_toml(self) -> String {
         match self {
             Announce::Arp => String::new(),
             Announce::NoCloud => text_line(key::vip::CLOUD, "none"),
@@ -195,7 +196,7 @@ impl Announce {
 impl Placement {
     /// A line of TOML for each key that is set.
     #[must_use]
-    pub fn to_toml(&self) -> String {
+    pub(crate) fn to_toml(&self) -> String {
         let Placement { checks, role, prefer, only } = self;
         let mut text = String::new();
         if let Some(checks) = checks {

@@ -78,7 +78,7 @@ pub(in crate::daemon) struct ClusterDocument {
 
 impl ClusterDocument {
     /// Starts the task that has the document. It ends with the runtime.
-    pub fn start(
+    pub(crate) fn start(
         start: &Start,
         transport: Transport,
         events: Arc<Events>,
@@ -149,22 +149,22 @@ impl ClusterDocument {
     }
 
     /// The newest version that this node has.
-    pub fn newest(&self) -> Arc<ProvenDocument> {
+    pub(crate) fn newest(&self) -> Arc<ProvenDocument> {
         self.newest.borrow().clone()
     }
 
     /// The level that the cluster requires with this version of the document.
-    pub fn required_level(&self, document: &Document) -> Need {
+    pub(crate) fn required_level(&self, document: &Document) -> Need {
         releases::need(document, &locked(&self.shared_files))
     }
 
     /// Sets the text from [`releases::shared_files`].
-    pub fn set_shared_files(&self, text: String) {
+    pub(crate) fn set_shared_files(&self, text: String) {
         *locked(&self.shared_files) = text;
     }
 
     /// Notifies of each new version.
-    pub fn watch(&self) -> watch::Receiver<Arc<ProvenDocument>> {
+    pub(crate) fn watch(&self) -> watch::Receiver<Arc<ProvenDocument>> {
         self.newest.clone()
     }
 
@@ -172,12 +172,12 @@ impl ClusterDocument {
     ///
     /// # Errors
     /// Why the change was refused, or which voters do not answer.
-    pub async fn change(&self, text: String, edit: Edit) -> Result<(), String> {
+    pub(crate) async fn change(&self, text: String, edit: Edit) -> Result<(), String> {
         self.request(u64::from_le_bytes(random()), text, edit).await
     }
 
     /// Like [`ClusterDocument::change`], for a change that the history of the cluster settings lists.
-    pub async fn change_settings(&self, text: String, edit: Edit) -> Result<(), String> {
+    pub(crate) async fn change_settings(&self, text: String, edit: Edit) -> Result<(), String> {
         self.request(Change::settings_id(u64::from_le_bytes(random())), text, edit).await
     }
 
@@ -189,27 +189,27 @@ impl ClusterDocument {
     }
 
     /// Proposes a voter set instead of an earlier one, or none. If that fails, the engine proposes it again.
-    pub fn propose_voters(&self, set: Option<VoterSet>) {
+    pub(crate) fn propose_voters(&self, set: Option<VoterSet>) {
         let _ = self.jobs.try_send(Job::Voters(set));
     }
 
     /// Returns true if this node has only joined in a history of the document that was replaced.
-    pub fn is_stray(&self) -> bool {
+    pub(crate) fn is_stray(&self) -> bool {
         self.newest().document.lacks(self.node)
     }
 
     /// Why the last write of the document has failed. `None`: it has succeeded.
-    pub fn write_failure(&self) -> Option<String> {
+    pub(crate) fn write_failure(&self) -> Option<String> {
         locked(&self.write_failure).clone()
     }
 
     /// Sets the members that cannot store their state, each with the text of that problem.
-    pub fn set_unwritable(&self, problems: BTreeMap<NodeId, String>) {
+    pub(crate) fn set_unwritable(&self, problems: BTreeMap<NodeId, String>) {
         *locked(&self.unwritable) = problems;
     }
 
     /// If this node has decided the newest version alone, says so.
-    pub fn decided_alone(&self) -> Option<String> {
+    pub(crate) fn decided_alone(&self) -> Option<String> {
         let document = &self.newest().document;
         document.stamp.decided_alone_by().filter(|node| *node == self.node)?;
         let others = document.voters.voters.iter().filter(|node| **node != self.node);
@@ -227,7 +227,7 @@ impl ClusterDocument {
     }
 
     /// Fails if this node may not change the cluster.
-    pub fn check_permission(&self) -> Result<(), String> {
+    pub(crate) fn check_permission(&self) -> Result<(), String> {
         let newest = self.newest();
         if newest.document.may_manage(self.node) {
             return Ok(());
@@ -239,7 +239,7 @@ impl ClusterDocument {
     }
 
     /// Handles a message about the document. Returns other messages.
-    pub fn receive(&self, from: NodeId, bytes: Vec<u8>) -> Result<(), Vec<u8>> {
+    pub(crate) fn receive(&self, from: NodeId, bytes: Vec<u8>) -> Result<(), Vec<u8>> {
         match bytes.first() {
             Some(&(CONSENSUS | DOCUMENT | QUESTION | RESTORED)) => {
                 let _ = self.jobs.try_send(Job::Message { from, bytes });
@@ -250,7 +250,7 @@ impl ClusterDocument {
     }
 
     /// Handles a message of a node that is not known as a member. It can only send a newer document, which proves itself.
-    pub fn receive_from_stranger(&self, bytes: Vec<u8>) {
+    pub(crate) fn receive_from_stranger(&self, bytes: Vec<u8>) {
         // Messages of members need the rest of the queue.
         if bytes.first() == Some(&DOCUMENT) && self.jobs.capacity() > QUEUE / 2 {
             let _ = self.jobs.try_send(Job::Message { from: NodeId::default(), bytes });
@@ -258,18 +258,18 @@ impl ClusterDocument {
     }
 
     /// Sends a member the newest version.
-    pub fn send_to(&self, node: NodeId) {
+    pub(crate) fn send_to(&self, node: NodeId) {
         let _ = self.jobs.try_send(Job::SendTo(node));
     }
 
     /// Asks a member whether it has a newer version.
-    pub fn compare_with(&self, peer: SocketAddr) {
+    pub(crate) fn compare_with(&self, peer: SocketAddr) {
         let question = question(self.newest().document.stamp.clone(), self.generations);
         let _ = self.transport.stream(peer, question);
     }
 
     /// The versions that removed nodes are sent. They must be stored after each new version.
-    pub fn removals(&self) -> Vec<Removal> {
+    pub(crate) fn removals(&self) -> Vec<Removal> {
         locked(&self.notices).removals().to_vec()
     }
 }

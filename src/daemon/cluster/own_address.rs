@@ -23,7 +23,7 @@ pub(in crate::daemon) struct OwnAddress {
 }
 
 impl OwnAddress {
-    pub fn new(config: &Config, options: &Options) -> OwnAddress {
+    pub(crate) fn new(config: &Config, options: &Options) -> OwnAddress {
         let listen = config.node.listen.ip();
         let mut found = FoundAddress::load(&options.state_dir, listen);
 
@@ -41,7 +41,7 @@ impl OwnAddress {
     }
 
     /// Returns true if the node has a new `listen`, so that the daemon must start again.
-    pub fn follow(&mut self, config: &Config, options: &Options) -> bool {
+    pub(crate) fn follow(&mut self, config: &Config, options: &Options) -> bool {
         let Some(next) = self.successor(config) else { return false };
         let old = config.node.listen;
         let new = SocketAddr::new(next.ip(), old.port());

@@ -70,12 +70,12 @@ pub(in crate::daemon) struct Remote {
 }
 
 impl Remote {
-    pub fn new(node: Arc<Handles>) -> Remote {
+    pub(crate) fn new(node: Arc<Handles>) -> Remote {
         Remote { node, waiting: Mutex::default(), running: Arc::new(Semaphore::new(MAX_RUNNING)) }
     }
 
     /// Has the node with this name answer a request.
-    pub async fn ask(&self, name: &str, request: Request) -> Response {
+    pub(crate) async fn ask(&self, name: &str, request: Request) -> Response {
         let document = &self.node.document.newest().document;
         let Some(node) = document.named(name).map(|member| member.node()) else {
             let all: Vec<&str> = document.members.iter().map(|member| member.name.as_str()).collect();
@@ -122,7 +122,7 @@ impl Remote {
     }
 
     /// Handles a message that begins with [`COMMAND`]. `managed_from`: as in this node's configuration.
-    pub fn receive(&self, from: NodeId, bytes: &[u8], managed_from: &[String]) -> Option<Order> {
+    pub(crate) fn receive(&self, from: NodeId, bytes: &[u8], managed_from: &[String]) -> Option<Order> {
         let is_asked =
             locked(&self.waiting).iter().any(|((node, _), sender)| *node == from && !sender.is_closed());
         let message = decode(bytes, if is_asked { MAX_JSON } else { MAX_REQUEST })?;
@@ -159,7 +159,7 @@ impl Remote {
         Some(Order { sender: name, request: *request, from, id, _permit: permit })
     }
 
-    pub fn finish(&self, order: Order, response: Response) {
+    pub(crate) fn finish(&self, order: Order, response: Response) {
         self.respond(order.from, order.id, response);
     }
 

@@ -39,7 +39,7 @@ pub(crate) struct TokenChange {
 
 impl TokenChange {
     /// `None`: the request changes nothing.
-    pub fn of(request: TokenRequest) -> Option<TokenChange> {
+    pub(crate) fn of(request: TokenRequest) -> Option<TokenChange> {
         let now = clock::wall().unsigned_abs();
         match request {
             TokenRequest::List => None,

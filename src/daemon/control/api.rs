@@ -48,7 +48,7 @@ pub(in crate::daemon) enum Change {
 }
 
 impl ControlApi {
-    pub fn new(
+    pub(crate) fn new(
         node: Arc<Handles>,
         status: Arc<Status>,
         owners: Arc<Owners>,
@@ -60,7 +60,7 @@ impl ControlApi {
     }
 
     /// Carries out a request. Returns once it is done or refused.
-    pub async fn answer(&self, request: Request) -> Response {
+    pub(crate) async fn answer(&self, request: Request) -> Response {
         let (request, caution) = match request {
             Request::On { node, request } if node == self.node.name => (*request, Caution::Usual),
             Request::Forced(request) => (*request, Caution::Forced),
@@ -127,7 +127,12 @@ impl ControlApi {
     }
 
     /// Handles a message that begins with [`remote::COMMAND`]. `managed_from`: as in this node's configuration.
-    pub fn receive_command(self: &Arc<ControlApi>, from: NodeId, bytes: &[u8], managed_from: &[String]) {
+    pub(crate) fn receive_command(
+        self: &Arc<ControlApi>,
+        from: NodeId,
+        bytes: &[u8],
+        managed_from: &[String],
+    ) {
         let Some(order) = self.remote.receive(from, bytes, managed_from) else { return };
         let api = self.clone();
         tokio::spawn(async move {

@@ -72,12 +72,12 @@ pub(in crate::daemon) struct NewKeys {
 }
 
 impl NewKeys {
-    pub fn new(node: Arc<Handles>, document: &Document) -> NewKeys {
+    pub(crate) fn new(node: Arc<Handles>, document: &Document) -> NewKeys {
         NewKeys { node, member_keys: document.members.iter().map(|member| member.key.clone()).collect() }
     }
 
     /// Proposes a key again that a crash or a missing majority has left waiting.
-    pub fn propose_waiting(&self) {
+    pub(crate) fn propose_waiting(&self) {
         if let Some(key) = self.node.identity.next_key() {
             let node = self.node.clone();
             tokio::spawn(async move { propose(&node, key).await });
@@ -85,7 +85,7 @@ impl NewKeys {
     }
 
     /// Replaces the connections of the nodes that have a new key in this document.
-    pub fn follow(&mut self, document: &Document) {
+    pub(crate) fn follow(&mut self, document: &Document) {
         let identity = self.node.identity.clone();
         self.node.writer.store("the new key", move |dir| Ok(identity.store_present_key(dir)?));
         let keys = document.members.iter().map(|member| member.key.clone()).collect();

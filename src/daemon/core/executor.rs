@@ -55,7 +55,7 @@ use std::time::Duration;
 
 /// What the background thread must do.
 #[derive(Debug)]
-pub enum Work {
+pub(crate) enum Work {
     /// Publish this record by gossip.
     Publish(Box<MemberRecord>),
     /// Propose that the next version of the cluster document has this voter set. `None`: withdraw that.
@@ -81,7 +81,7 @@ pub enum Work {
 
 /// Passes the engine's actions to the part that carries them out, and returns the inputs that result from them and from
 /// events of the kernel.
-pub struct Executor {
+pub(crate) struct Executor {
     interfaces: Interfaces,
     installer: Installer,
     strays: Strays,
@@ -111,7 +111,7 @@ impl std::fmt::Debug for Executor {
 }
 
 impl Executor {
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         transport: Transport,
         kernel: Kernel,
@@ -152,7 +152,7 @@ impl Executor {
 
     /// Performs the engine's actions, and returns the inputs that result from them. Addresses are removed and added
     /// last, each with one request for all VIPs. Call [`Executor::complete`] once the engine has processed those inputs.
-    pub async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
+    pub(crate) async fn perform(&mut self, actions: Vec<Action>) -> Vec<Input> {
         let mut batch = Batch::default();
         for action in actions.into_iter().filter_map(|action| batch.add(action)) {
             self.perform_now(action);
@@ -199,12 +199,12 @@ impl Executor {
     }
 
     /// See `Interfaces::missing_states`.
-    pub fn missing_interfaces(&self) -> Option<Input> {
+    pub(crate) fn missing_interfaces(&self) -> Option<Input> {
         self.interfaces.missing_states()
     }
 
     /// Completes what [`Executor::perform`] has begun and other nodes need not wait for. Returns the engine's inputs that result.
-    pub async fn complete(&mut self) -> Vec<Input> {
+    pub(crate) async fn complete(&mut self) -> Vec<Input> {
         let Executor { interfaces, installer, finisher, real_server, .. } = self;
         let mut inputs = finisher.move_addresses(installer, interfaces).await;
         installer.route_subnets(interfaces).await;
@@ -214,12 +214,12 @@ impl Executor {
     }
 
     /// The services that this host must run. `None`: nothing has changed since the last call.
-    pub fn new_plan(&mut self) -> Option<Plan> {
+    pub(crate) fn new_plan(&mut self) -> Option<Plan> {
         self.real_server.new_plan(&self.interfaces, &self.installer)
     }
 
     /// Removes the addresses that this host has as a real server.
-    pub async fn remove_copies(&mut self) {
+    pub(crate) async fn remove_copies(&mut self) {
         let _ =
             self.installer.set_copies(BTreeSet::new(), |old| self.finisher.connections.reset_all(old)).await;
     }
@@ -230,18 +230,18 @@ impl Executor {
     }
 
     /// Spares this member the tests for ARP proxies.
-    pub fn note_member(&self, record: &MemberRecord) {
+    pub(crate) fn note_member(&self, record: &MemberRecord) {
         self.announcer.verifier.set_member(record.node, &record.macs);
     }
 
     /// Decodes a message from another member.
-    pub fn read(&mut self, from: NodeId, bytes: &[u8]) -> Result<Message, Unread> {
+    pub(crate) fn read(&mut self, from: NodeId, bytes: &[u8]) -> Result<Message, Unread> {
         self.lists.unpack(from, bytes)
     }
 
     /// Handles a new interface with a virtual MAC: sends the advert that waits for it, and adds the VIP's addresses.
     /// Returns the result for the engine. `None`: the VIP no longer needs the interface.
-    pub async fn mac_interface_ready(&mut self, ready: InterfaceResult) -> Option<Input> {
+    pub(crate) async fn mac_interface_ready(&mut self, ready: InterfaceResult) -> Option<Input> {
         let Interfaces { virtual_macs, routers, .. } = &mut self.interfaces;
         let until = virtual_macs.finish_request(&ready)?;
         let InterfaceResult { vip, result, .. } = ready;
@@ -259,7 +259,7 @@ impl Executor {
 
     /// Handles a burst of the kernel's events. Returns the engine's inputs that result from them. Afterwards, the caller
     /// must call [`Executor::update_routing`].
-    pub fn kernel_events(&mut self, events: Vec<netlink::Event>) -> Vec<Input> {
+    pub(crate) fn kernel_events(&mut self, events: Vec<netlink::Event>) -> Vec<Input> {
         let mut inputs: Vec<Input> = events.into_iter().flat_map(|event| self.kernel_event(event)).collect();
         inputs.extend(self.network_changes());
         // Otherwise, a virtual router could start without its further links.
@@ -324,13 +324,13 @@ impl Executor {
 
     /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns. Then restores
     /// the lost routes and rules of VIPs, whose gateways may be in those subnets.
-    pub async fn update_routing(&mut self) {
+    pub(crate) async fn update_routing(&mut self) {
         self.installer.route_subnets(&self.interfaces).await;
         self.installer.restore_routing(&self.interfaces);
     }
 
     /// Sends the packets that are due: questions to neighbors, repeated announcements, and the adverts of former virtual routers.
-    pub fn verify(&mut self) {
+    pub(crate) fn verify(&mut self) {
         self.announcer.verify(&self.interfaces);
         self.announcer.unsent += self.repeats.send(|vip| self.installer.is_served(vip), &self.interfaces);
         self.former_routers.advertise(|vip| self.installer.is_served(vip), &self.interfaces, clock::now());
@@ -344,7 +344,12 @@ impl Executor {
     /// Applies a new configuration. `continued`: the old and the new IDs of virtual routers that stay master. `moved`: those whose
     /// addresses get another interface, label or MAC address. Before, the addresses of all other changed VIPs must be removed.
     /// Afterwards, the engine needs [`Executor::all_interface_states`].
-    pub async fn reconfigure(&mut self, config: &Config, continued: BTreeMap<VipId, VipId>, moved: &[VipId]) {
+    pub(crate) async fn reconfigure(
+        &mut self,
+        config: &Config,
+        continued: BTreeMap<VipId, VipId>,
+        moved: &[VipId],
+    ) {
         self.installer.withdraw(moved, &mut self.interfaces).await;
         self.interfaces.reconfigure(config);
         self.former_routers = FormerRouters::new(config);
@@ -362,18 +367,18 @@ impl Executor {
 
     /// Whether a VIP stays on this host until its connections are reset. That takes a second at most.
     #[must_use]
-    pub fn is_resetting(&self) -> bool {
+    pub(crate) fn is_resetting(&self) -> bool {
         self.finisher.is_resetting()
     }
 
     /// Reports the states of all interfaces, for a new configuration.
-    pub fn all_interface_states(&mut self) -> Vec<Input> {
+    pub(crate) fn all_interface_states(&mut self) -> Vec<Input> {
         self.interfaces.all_states(&self.installer.fence)
     }
 
     /// Does what no event of the kernel causes: opens sockets that could not be opened, renews rules, and notices changed
     /// settings. Call it about once a second. Returns the engine's inputs that result.
-    pub fn retry_sockets(&mut self) -> Vec<Input> {
+    pub(crate) fn retry_sockets(&mut self) -> Vec<Input> {
         self.interfaces.renew_router_rules(&self.installer.fence, clock::now());
         self.finisher.forget_ended(&self.installer, &self.interfaces);
         let changed = self.update_copies();
@@ -419,7 +424,7 @@ impl Executor {
 
     /// Ends the executor. If addresses are still installed, the fence stays: for the next incarnation, or until the
     /// kernel removes them. Returns the packet sockets, for the caller to close.
-    pub fn close(self) -> Vec<Socket> {
+    pub(crate) fn close(self) -> Vec<Socket> {
         let packet_sockets = self.interfaces.packet_sockets();
         if self.installer.is_empty() {
             self.installer.fence.remove();
@@ -441,7 +446,7 @@ impl Executor {
     }
 
     #[must_use]
-    pub fn fence(&self) -> &FenceThread {
+    pub(crate) fn fence(&self) -> &FenceThread {
         &self.installer.fence
     }
 
@@ -452,13 +457,13 @@ impl Executor {
 
     /// Whether this host has the address as its own.
     #[must_use]
-    pub fn host_has(&self, addr: IpAddr) -> bool {
+    pub(crate) fn host_has(&self, addr: IpAddr) -> bool {
         self.interfaces.host_addresses.contains(addr)
     }
 
     /// Messages about routes and rules that the kernel has refused, why this host cannot be a real server, and about
     /// borrowed addresses and gateways.
-    pub fn warnings(&self) -> impl Iterator<Item = Problem> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = Problem> {
         let of_host = self.installer.routing.refused().chain(&self.real_server.warnings).cloned();
         of_host
             .chain(self.installer.warnings(&self.interfaces))
@@ -468,14 +473,14 @@ impl Executor {
 
     /// How many neighbors know that this node owns the VIP. `None`: it does not own it.
     #[must_use]
-    pub fn acknowledged(&self, vip: VipId) -> Option<AckSummary> {
+    pub(crate) fn acknowledged(&self, vip: VipId) -> Option<AckSummary> {
         self.announcer.verifier.acks.summary(vip)
     }
 
     /// Counters since the start, by name (see docs/reference/json.md). Those of dropped VRRP packets do not include what the
     /// engine has rejected.
     #[must_use]
-    pub fn counters(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn counters(&self) -> BTreeMap<String, u64> {
         let Executor { announcer: Announcer { verifier, unsent, .. }, installer, .. } = self;
         let counters = [
             ("fence_repairs", installer.fence.repairs()),

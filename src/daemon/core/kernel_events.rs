@@ -22,7 +22,7 @@ pub(in crate::daemon) struct KernelEvents {
 
 impl KernelEvents {
     /// Also returns the function that adds an event.
-    pub fn new() -> (KernelEvents, Events) {
+    pub(crate) fn new() -> (KernelEvents, Events) {
         let (sender, queue) = unbounded_channel();
         (
             KernelEvents { queue, paused_until: Instant::now() },
@@ -31,12 +31,12 @@ impl KernelEvents {
     }
 
     /// All events so far, without waiting.
-    pub fn take(&mut self) -> Vec<Event> {
+    pub(crate) fn take(&mut self) -> Vec<Event> {
         std::iter::from_fn(|| self.queue.try_recv().ok()).collect()
     }
 
     /// Waits for the next burst. `None`: the monitor has ended. Safe to cancel.
-    pub async fn next(&mut self) -> Option<Vec<Event>> {
+    pub(crate) async fn next(&mut self) -> Option<Vec<Event>> {
         if Instant::now() < self.paused_until {
             sleep_until(self.paused_until).await;
         }
@@ -45,7 +45,7 @@ impl KernelEvents {
     }
 
     /// Notes how long the last burst has taken.
-    pub fn pause_after(&mut self, work: Duration) {
+    pub(crate) fn pause_after(&mut self, work: Duration) {
         self.paused_until = Instant::now() + (work * PAUSE_FACTOR).min(MAX_PAUSE);
     }
 }

@@ -30,12 +30,12 @@ impl Period {
 }
 
 impl Lateness {
-    pub fn new(now: Instant) -> Lateness {
+    pub(crate) fn new(now: Instant) -> Lateness {
         Lateness { current: Period::EMPTY, previous: Period::EMPTY, current_since: now }
     }
 
     /// Records that something was done this late.
-    pub fn record(&mut self, late: Duration, now: Instant) {
+    pub(crate) fn record(&mut self, late: Duration, now: Instant) {
         if now.since(self.current_since) >= PERIOD {
             (self.previous, self.current, self.current_since) = (self.current, Period::EMPTY, now);
         }
@@ -45,12 +45,12 @@ impl Lateness {
     }
 
     /// Records how long a message has waited. That only counts for the longest delay, because one stall delays many.
-    pub fn record_wait(&mut self, wait: Duration) {
+    pub(crate) fn record_wait(&mut self, wait: Duration) {
         self.current.max = self.current.max.max(wait);
     }
 
     /// The 99.9th percentile of the delays, up to 25% too high. `None`: there are too few.
-    pub fn p999(&self) -> Option<Duration> {
+    pub(crate) fn p999(&self) -> Option<Duration> {
         let counts = || {
             (0..BUCKETS).map(|at| u64::from(self.current.counts[at]) + u64::from(self.previous.counts[at]))
         };
@@ -65,7 +65,7 @@ impl Lateness {
     }
 
     /// The longest delay.
-    pub fn max(&self) -> Duration {
+    pub(crate) fn max(&self) -> Duration {
         self.current.max.max(self.previous.max)
     }
 }

@@ -1,7 +1,7 @@
 //! The core thread, which runs the engine and carries out its actions.
 
 pub(crate) mod engine_config;
-pub mod executor;
+pub(crate) mod executor;
 pub(super) mod kernel_events;
 pub(super) mod lateness;
 pub(super) mod queues;

@@ -36,12 +36,12 @@ pub(in crate::daemon) struct Wait {
 }
 
 impl Wait {
-    pub fn begin(max: Duration) -> Wait {
+    pub(crate) fn begin(max: Duration) -> Wait {
         Wait { began: Instant::now(), max }
     }
 
     /// When it ends, if it also has this limit.
-    pub fn end(self, limit: Duration) -> Instant {
+    pub(crate) fn end(self, limit: Duration) -> Instant {
         self.began + self.max.min(limit)
     }
 }
@@ -125,7 +125,7 @@ impl<T> Clone for QueueSender<T> {
 }
 
 impl<T> QueueSender<T> {
-    pub fn new(local: usize, network: usize) -> (QueueSender<T>, QueueReceiver<T>) {
+    pub(crate) fn new(local: usize, network: usize) -> (QueueSender<T>, QueueReceiver<T>) {
         let (bulk, bulk_receiver) = mpsc::channel(local);
         let (slow, slow_receiver) = mpsc::channel(local);
         let (local, local_receiver) = mpsc::channel(local);
@@ -143,17 +143,17 @@ impl<T> QueueSender<T> {
     }
 
     /// Number of messages that did not fit.
-    pub fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.dropped.load(Ordering::Relaxed)
     }
 
     /// Queues a message from this host.
-    pub fn send(&self, message: T) {
+    pub(crate) fn send(&self, message: T) {
         self.dropped.fetch_add(self.local.try_send(message).is_err().into(), Ordering::Relaxed);
     }
 
     /// Queues a message of which each VIP may cause several at once. It neither displaces nor delays the others.
-    pub fn send_in_bulk(&self, message: T) {
+    pub(crate) fn send_in_bulk(&self, message: T) {
         self.dropped.fetch_add(self.bulk.try_send(message).is_err().into(), Ordering::Relaxed);
     }
 
@@ -163,19 +163,19 @@ impl<T> QueueSender<T> {
     }
 
     /// Queues a message from a peer. Peers repeat what matters.
-    pub fn send_from_network(&self, message: T) {
+    pub(crate) fn send_from_network(&self, message: T) {
         self.dropped.fetch_add(self.network.try_send(message).is_err().into(), Ordering::Relaxed);
     }
 }
 
 impl<T> QueueReceiver<T> {
     /// Returns all messages from this host that are in the queue, without waiting.
-    pub fn take_local(&mut self) -> Vec<T> {
+    pub(crate) fn take_local(&mut self) -> Vec<T> {
         std::iter::from_fn(|| self.local.try_recv().ok()).collect()
     }
 
     /// Returns the next message; those from this host come first. `None`: all senders are gone. Safe to cancel.
-    pub async fn recv(&mut self) -> Option<T> {
+    pub(crate) async fn recv(&mut self) -> Option<T> {
         let may_be_slow = self.network.is_empty() || self.overtaking >= MAX_OVERTAKING;
         tokio::select! {
             biased;
@@ -197,7 +197,7 @@ impl<T> QueueReceiver<T> {
 impl QueueSender<ToCore> {
     /// Asks the core thread. `question` makes the message from the sender for the answer. `None`: the core thread does
     /// not answer.
-    pub async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> ToCore) -> Option<T> {
+    pub(crate) async fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> ToCore) -> Option<T> {
         let (answer_sender, answer) = oneshot::channel();
         match question(answer_sender) {
             slow @ (ToCore::Snapshot(_) | ToCore::Forecast(..)) => self.send_slow(slow),
@@ -207,7 +207,7 @@ impl QueueSender<ToCore> {
     }
 
     /// Asks the core thread a question that it can refuse to answer.
-    pub async fn ask_for_result<T>(
+    pub(crate) async fn ask_for_result<T>(
         &self,
         question: impl FnOnce(oneshot::Sender<Result<T, String>>) -> ToCore,
     ) -> Result<T, String> {

@@ -28,7 +28,7 @@ pub(in crate::daemon) struct KeepList {
 
 impl KeepList {
     /// Removes those that are not resumed. [`Kernel::sweep_routing`] cannot tell them from the routes beside them.
-    pub async fn remove_coexisting_routes(&self, config: &Config, kernel: &Kernel) {
+    pub(crate) async fn remove_coexisting_routes(&self, config: &Config, kernel: &Kernel) {
         let all = config.all_vips().flat_map(|vip| routing_entries_of(vip, Term::default()));
         let left: Vec<_> = all.filter(|entry| entry.coexists() && !self.routing.contains(entry)).collect();
         if !left.is_empty() {
@@ -37,7 +37,7 @@ impl KeepList {
     }
 
     /// The addresses of the resumed VIPs.
-    pub fn addresses(&self) -> Vec<IpAddr> {
+    pub(crate) fn addresses(&self) -> Vec<IpAddr> {
         self.fence_entries.iter().map(|entry| entry.addr).chain(self.unfenced.iter().copied()).collect()
     }
 }

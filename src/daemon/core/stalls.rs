@@ -21,12 +21,17 @@ pub(in crate::daemon) struct Stalls {
 }
 
 impl Stalls {
-    pub fn new(now: Instant) -> Stalls {
+    pub(crate) fn new(now: Instant) -> Stalls {
         Stalls { ran_at: now, processor_time: clock::thread_time(), long: Vec::new() }
     }
 
     /// Call this when the thread has waited for a message or for this deadline. Returns the input that reports a stall.
-    pub fn after_wait(&mut self, deadline: Option<Instant>, timers: &Timers, now: Instant) -> Option<Input> {
+    pub(crate) fn after_wait(
+        &mut self,
+        deadline: Option<Instant>,
+        timers: &Timers,
+        now: Instant,
+    ) -> Option<Input> {
         let before = std::mem::replace(&mut self.processor_time, clock::thread_time());
         self.ran_at = self.ran_at.max(deadline.unwrap_or(now));
         // The transport runs on this thread too.
@@ -35,7 +40,7 @@ impl Stalls {
     }
 
     /// Like [`Stalls::after_wait`], when the thread has carried out actions.
-    pub fn after_work(&mut self, timers: &Timers, now: Instant) -> Option<Input> {
+    pub(crate) fn after_work(&mut self, timers: &Timers, now: Instant) -> Option<Input> {
         self.check(true, timers, now)
     }
 
@@ -49,7 +54,7 @@ impl Stalls {
     }
 
     /// The warning if stalls repeat.
-    pub fn warning(&self, config: &Config, now: Instant) -> Option<Problem> {
+    pub(crate) fn warning(&self, config: &Config, now: Instant) -> Option<Problem> {
         let recent = Vec::from_iter(self.long.iter().filter(|(end, _)| now.since(*end) < MEMORY));
         if recent.len() < 2 {
             return None;

@@ -64,7 +64,7 @@ struct Instance<'c> {
 
 impl Dumps {
     /// Writes the file for this signal.
-    pub async fn write(
+    pub(crate) async fn write(
         &mut self,
         signal: DaemonSignal,
         config: &Config,

@@ -23,13 +23,13 @@ use std::path::{Path, PathBuf};
 
 /// Directories below the state directory, for a node that runs a keepalived.conf alone, and as a member. So the identity of a
 /// node with a haclusterd.toml on the same host stays unchanged.
-pub const ALONE: &str = "keepalived";
+pub(crate) const ALONE: &str = "keepalived";
 const AS_MEMBER: &str = "keepalived-cluster";
 const MEMBERSHIP: &str = "membership.json";
 
 /// With which keepalived.conf the daemon runs. It is stored beside the control socket, for commands.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Running {
+pub(crate) struct Running {
     pub path: PathBuf,
     pub id: String,
     pub name: String,
@@ -43,7 +43,7 @@ pub struct Running {
 impl Running {
     /// `None`: the daemon has a haclusterd.toml, or has not run.
     #[must_use]
-    pub fn load(socket: &Path) -> Option<Running> {
+    pub(crate) fn load(socket: &Path) -> Option<Running> {
         serde_json::from_slice(&std::fs::read(socket.with_extension("source")).ok()?).ok()
     }
 
@@ -67,19 +67,19 @@ impl Running {
 
 /// The state directory of the member. `other`: that one, or the one of the node alone.
 #[must_use]
-pub fn directory(other: &Path) -> PathBuf {
+pub(crate) fn directory(other: &Path) -> PathBuf {
     other.with_file_name(AS_MEMBER)
 }
 
 /// Whether a member has its directory below this state directory.
 #[must_use]
-pub fn has_member(state_dir: &Path) -> bool {
+pub(crate) fn has_member(state_dir: &Path) -> bool {
     state_dir.join(AS_MEMBER).join(MEMBERSHIP).exists()
 }
 
 /// The node's name in this state directory. `None`: it cannot be read.
 #[must_use]
-pub fn stored_name(dir: &Path) -> Option<String> {
+pub(crate) fn stored_name(dir: &Path) -> Option<String> {
     Some(state::load_cluster(dir).ok()?.newest.document.name_of(Identity::load(dir).ok()?.node))
 }
 
@@ -87,7 +87,7 @@ pub fn stored_name(dir: &Path) -> Option<String> {
 ///
 /// # Errors
 /// If its file cannot be read. Then it must not run as a virtual router, which would hear no master.
-pub fn as_member(
+pub(crate) fn as_member(
     path: &Path,
     id: &str,
     node: &Node,
@@ -111,25 +111,25 @@ pub fn as_member(
 }
 
 /// Stores the membership. For a daemon that runs alone, this is the signal to become a member.
-pub fn store(dir: &Path, membership: &Membership) -> Result<(), String> {
+pub(crate) fn store(dir: &Path, membership: &Membership) -> Result<(), String> {
     let bytes = serde_json::to_vec(membership).unwrap_or_default();
     StateDir::lock(dir).and_then(|state| state.replace(MEMBERSHIP, &bytes)).map_err(|error| error.to_string())
 }
 
 /// For a member that runs, this is the signal to run alone again.
-pub fn end(dir: &Path) -> std::io::Result<()> {
+pub(crate) fn end(dir: &Path) -> std::io::Result<()> {
     std::fs::remove_file(dir.join(MEMBERSHIP))
 }
 
 /// Completes `haclusterd migrate --finish` in this state directory. Returns true if the host is an ordinary node by that command.
-pub fn complete_finish(state_dir: &Path) -> Result<bool, String> {
+pub(crate) fn complete_finish(state_dir: &Path) -> Result<bool, String> {
     finished::adopt(&state_dir.join(AS_MEMBER), state_dir)
         .map_err(|error| format!("cannot move the node's files to {}: {error}", state_dir.display()))?;
     Ok(Finished::load(state_dir).is_some())
 }
 
 /// Removes the member's state directory if its membership has ended. No daemon may use it.
-pub fn remove_ended(other_dir: &Path) {
+pub(crate) fn remove_ended(other_dir: &Path) {
     let dir = directory(other_dir);
     if state::refuse_left(&dir).is_err() || state::is_unused(&dir) {
         let _ = std::fs::remove_dir_all(dir);

@@ -1,7 +1,7 @@
 //! What the daemon does besides with a keepalived.conf, and under keepalived's name.
 
 pub(super) mod dumps;
-pub mod migration;
+pub(crate) mod migration;
 
 use crate::config::{Check, Config, Kind, ProgramRules};
 use crate::io::sys::command;
@@ -12,10 +12,10 @@ use std::sync::OnceLock;
 const MAX_SCRIPT: u64 = 64 * 1024;
 
 /// The parts of the file that a daemon under keepalived's name runs. Not set: it has its own name.
-pub static AS_KEEPALIVED: OnceLock<Parts> = OnceLock::new();
+pub(crate) static AS_KEEPALIVED: OnceLock<Parts> = OnceLock::new();
 
 #[derive(Debug, Clone, Copy)]
-pub struct Parts {
+pub(crate) struct Parts {
     pub instances: bool,
     pub virtual_servers: bool,
 }
@@ -56,19 +56,19 @@ fn remove_check(config: &mut Config, name: &str) {
     }
 }
 
-pub const STOPS_KEEPALIVED: &str = "stops keepalived, which moves no VIP of haclusterd";
-pub const INSTEAD_OF_STOPPING: &str =
+pub(crate) const STOPS_KEEPALIVED: &str = "stops keepalived, which moves no VIP of haclusterd";
+pub(crate) const INSTEAD_OF_STOPPING: &str =
     "let it exit with 1 instead, or install the package haclusterd-keepalived";
 
 /// The word of a command that seems to stop keepalived, by its own text or as a script.
 #[must_use]
-pub fn stops_keepalived(words: &[String]) -> Option<&str> {
+pub(crate) fn stops_keepalived(words: &[String]) -> Option<&str> {
     uses_keepalived(words, &["stop", "restart", "kill", "killall", "pkill"], &["-0"])
 }
 
 /// Like [`stops_keepalived`], for a command that starts, reloads or looks for it.
 #[must_use]
-pub fn needs_keepalived(words: &[String]) -> Option<&str> {
+pub(crate) fn needs_keepalived(words: &[String]) -> Option<&str> {
     uses_keepalived(words, &["systemctl", "service", "pidof", "pgrep", "ps", "-0"], &[])
 }
 

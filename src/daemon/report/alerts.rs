@@ -65,7 +65,7 @@ struct Channel {
 }
 
 impl Alerts {
-    pub fn new(
+    pub(crate) fn new(
         node: Arc<Handles>,
         receivers: Arc<Receivers>,
         reports: Arc<Reports>,
@@ -86,7 +86,7 @@ impl Alerts {
     }
 
     /// Sends what is due. `changes`: the new owners since the last call. Returns true if something waits.
-    pub fn step(&mut self, snapshot: &Snapshot, changes: &[OwnerChange]) -> bool {
+    pub(crate) fn step(&mut self, snapshot: &Snapshot, changes: &[OwnerChange]) -> bool {
         if snapshot.summary().is_of_removed_node() {
             return false;
         }
@@ -233,12 +233,12 @@ fn deliver(receiver: &Receiver, alert: Alert) -> Delivery {
 pub(in crate::daemon) struct Receivers(ArcSwap<Vec<Receiver>>);
 
 impl Receivers {
-    pub fn set(&self, receivers: Vec<Receiver>) {
+    pub(crate) fn set(&self, receivers: Vec<Receiver>) {
         self.0.store(Arc::new(receivers));
     }
 
     /// Sends a test alert to each receiver of this node. Returns a line for each, as an error if one has failed.
-    pub async fn test(&self, status: &Status) -> Result<String, String> {
+    pub(crate) async fn test(&self, status: &Status) -> Result<String, String> {
         let receivers = self.0.load_full();
         let snapshot = status.snapshot().await.ok_or("the daemon's core thread does not answer")?;
         if receivers.is_empty() && !snapshot.cluster.keepalived_nodes.is_empty() {

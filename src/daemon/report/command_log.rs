@@ -37,12 +37,12 @@ struct Recorded {
 }
 
 impl CommandLog {
-    pub fn new(node: String, events: Arc<Events>) -> CommandLog {
+    pub(crate) fn new(node: String, events: Arc<Events>) -> CommandLog {
         CommandLog { node, events, recorded: Mutex::default() }
     }
 
     /// Records a command, unless it repeats the last one or there are too many refused ones.
-    pub async fn record(&self, mut command: Command) {
+    pub(crate) async fn record(&self, mut command: Command) {
         command.text = command.text.chars().take(MAX_TEXT).collect();
         if !locked(&self.recorded).must_record(&command) {
             return;
@@ -63,7 +63,7 @@ impl CommandLog {
     }
 
     /// The latest commands, newest first.
-    pub fn latest(&self) -> Vec<Event> {
+    pub(crate) fn latest(&self) -> Vec<Event> {
         let age_ms = |at: &Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let event =
             |(at, _, text): &(Instant, Command, String)| Event { age_ms: age_ms(at), text: text.clone() };

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 pub(in crate::daemon) struct FileKinds(BTreeMap<String, bool>);
 
 impl FileKinds {
-    pub fn new(document: &Document, reported: impl Fn(NodeId) -> Option<bool>) -> FileKinds {
+    pub(crate) fn new(document: &Document, reported: impl Fn(NodeId) -> Option<bool>) -> FileKinds {
         let known = document.members.iter().filter_map(|member| {
             Some((member.name.clone(), member.role == Role::Member && reported(member.node())?))
         });
@@ -22,7 +22,7 @@ impl FileKinds {
     }
 
     /// Why the cluster settings must not be changed. `None`: a change would reach all members.
-    pub fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<String> {
         let names = self.keepalived_nodes().join(", ");
         (!names.is_empty()).then(|| {
             format!(
@@ -33,7 +33,7 @@ impl FileKinds {
     }
 
     /// Drops the differences that are part of a migration: only hosts with the same kind of file must agree.
-    pub fn correct(&self, snapshot: &mut Snapshot, problems: &mut Vec<Problem>) {
+    pub(crate) fn correct(&self, snapshot: &mut Snapshot, problems: &mut Vec<Problem>) {
         snapshot.cluster.keepalived_nodes = self.keepalived_nodes();
         if snapshot.cluster.keepalived_nodes.is_empty() {
             return;

@@ -23,12 +23,12 @@ pub(super) struct Servers<'a> {
 }
 
 impl<'a> Servers<'a> {
-    pub fn new(by_name: BTreeMap<&'a str, Server<'a>>, snapshot: &'a Snapshot) -> Servers<'a> {
+    pub(crate) fn new(by_name: BTreeMap<&'a str, Server<'a>>, snapshot: &'a Snapshot) -> Servers<'a> {
         Servers { by_name, snapshot }
     }
 
     /// Why this node refuses the command. `None`: it would not close the port at this address of the VIP.
-    pub fn refusal(&self, command: &NodeCommand, vip: &Vip, ip: IpAddr) -> Option<String> {
+    pub(crate) fn refusal(&self, command: &NodeCommand, vip: &Vip, ip: IpAddr) -> Option<String> {
         let target = match command {
             NodeCommand::Standby { on: true, force: false } if vip.owned_here => vip.next_owner.as_deref()?,
             NodeCommand::Move { vip: name, to: Some(to), .. } if *name == vip.name => to.as_str(),

@@ -99,7 +99,7 @@ pub(in crate::daemon) struct OwnOffer {
 
 impl OwnOffer {
     /// `offers`: by the names of the checks.
-    pub fn new(offers: &BTreeMap<String, Offer>, config: &Config) -> OwnOffer {
+    pub(crate) fn new(offers: &BTreeMap<String, Offer>, config: &Config) -> OwnOffer {
         let vips = config.all_vips().map(|vip| (vip.name.clone(), vip.ips().collect())).collect();
         let mut own = OwnOffer { node: config.node.name.clone(), vips, ..OwnOffer::default() };
         let lists: Option<Vec<_>> = offers.values().map(|offer| offer.sites.as_ref()).collect();
@@ -290,7 +290,7 @@ pub(super) struct VipOwners<'a> {
 }
 
 impl<'a> VipOwners<'a> {
-    pub fn of(vip: &'a Vip, history: Option<&History>, now_ms: u64) -> VipOwners<'a> {
+    pub(crate) fn of(vip: &'a Vip, history: Option<&History>, now_ms: u64) -> VipOwners<'a> {
         let present = vip.owner.as_deref();
         let previous = history.zip(present).filter(|_| vip.owned_here).and_then(|(history, owner)| {
             history.previous_owner(&vip.name, vip.term, owner, now_ms.saturating_sub(RECENT_MS))
@@ -312,7 +312,7 @@ pub(super) struct MissingPorts {
 impl MissingPorts {
     /// Returns the first port that a failover to this node would close, or has closed. `others`: what the other alive nodes
     /// offer.
-    pub fn update<'a>(
+    pub(crate) fn update<'a>(
         &mut self,
         own: &OwnOffer,
         owners: impl Iterator<Item = VipOwners<'a>>,

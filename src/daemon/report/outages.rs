@@ -107,7 +107,7 @@ pub(super) struct OutageWatch(BTreeMap<String, Track>);
 
 impl OutageWatch {
     /// Goes on with the outages that lasted when the daemon ended. Their errors are already in the log.
-    pub fn resume(history: &History) -> OutageWatch {
+    pub(crate) fn resume(history: &History) -> OutageWatch {
         let mut tracks = BTreeMap::new();
         for Note { outage, .. } in history.open_notes().into_values().flatten() {
             let verdict = if outage.cut_off { Verdict::CutOff } else { Verdict::Down };
@@ -117,12 +117,12 @@ impl OutageWatch {
     }
 
     /// Whether the end of an outage has yet to be logged.
-    pub fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.0.values().any(|track| track.logged.is_some())
     }
 
     /// Adds the outages that have begun or ended to the history.
-    pub fn step(&mut self, snapshot: &Snapshot, history: &History, now: Now) -> News {
+    pub(crate) fn step(&mut self, snapshot: &Snapshot, history: &History, now: Now) -> News {
         let summary = snapshot.summary();
         let vips = if summary.is_of_removed_node() { &[] } else { &snapshot.vips[..] };
         let no_majority = summary.problems.iter().find(|problem| problem.code == "no_majority");

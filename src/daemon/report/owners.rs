@@ -37,7 +37,7 @@ pub(crate) struct Message {
 impl Message {
     /// Returns the changes by the clock that now shows `own_ms`. `None`: the message is malformed or too long.
     #[cfg(any(test, fuzzing))]
-    pub fn decode(bytes: &[u8], own_ms: u64) -> Option<Vec<OwnerChange>> {
+    pub(crate) fn decode(bytes: &[u8], own_ms: u64) -> Option<Vec<OwnerChange>> {
         Message::decode_all(bytes, own_ms).map(|message| message.changes)
     }
 
@@ -67,14 +67,14 @@ pub(in crate::daemon) struct Owners {
 
 impl Owners {
     /// Begins with the history in the state directory.
-    pub fn load(node: Arc<Handles>) -> Owners {
+    pub(crate) fn load(node: Arc<Handles>) -> Owners {
         let history = Arc::<History>::default();
         history.add(state::load_owners(&node.state_dir));
         history.add_notes(state::load_outages(&node.state_dir));
         Owners { node, history, news: Mutex::default() }
     }
 
-    pub fn store(&self) {
+    pub(crate) fn store(&self) {
         let history = self.history.clone();
         self.node.writer.store("the history of owners", move |dir| {
             state::store_owners(dir, &history.as_noted(usize::MAX))
@@ -86,16 +86,16 @@ impl Owners {
         }
     }
 
-    pub fn history(&self) -> &Arc<History> {
+    pub(crate) fn history(&self) -> &Arc<History> {
         &self.history
     }
 
-    pub fn has_news(&self) -> bool {
+    pub(crate) fn has_news(&self) -> bool {
         !locked(&self.news).is_empty()
     }
 
     /// Adds a change that this node has just seen.
-    pub fn note(&self, change: OwnerChange) {
+    pub(crate) fn note(&self, change: OwnerChange) {
         let change = OwnerChange { unix_ms: clock::wall_ms(), ..change };
         self.history.add([change.clone()]);
         let mut news = locked(&self.news);
@@ -105,7 +105,7 @@ impl Owners {
     }
 
     /// Returns the changes that this node has seen since the last call, and sends its own takeovers to all members.
-    pub fn spread(&self) -> Vec<OwnerChange> {
+    pub(crate) fn spread(&self) -> Vec<OwnerChange> {
         let news = std::mem::take(&mut *locked(&self.news));
         let own: Vec<OwnerChange> =
             news.iter().filter(|change| change.to == self.node.name).cloned().collect();
@@ -116,7 +116,7 @@ impl Owners {
     }
 
     /// Sends the last changes to a node that may have missed them.
-    pub fn catch_up(&self, node: NodeId) {
+    pub(crate) fn catch_up(&self, node: NodeId) {
         if self.node.document.newest().document.voters.contains(self.node.identity.node) {
             self.send(node, &self.history.as_noted(CATCH_UP));
             self.send_notes(node, &self.history.notes(CATCH_UP));
@@ -124,7 +124,7 @@ impl Owners {
     }
 
     /// Sends notes of outages to all members.
-    pub fn spread_notes(&self, notes: &[Note]) {
+    pub(crate) fn spread_notes(&self, notes: &[Note]) {
         for (node, _) in self.node.transport.connected() {
             self.send_notes(node, notes);
         }
@@ -152,7 +152,7 @@ impl Owners {
     }
 
     /// Handles a message that begins with [`OWNERS`].
-    pub fn receive(&self, from: NodeId, bytes: &[u8]) {
+    pub(crate) fn receive(&self, from: NodeId, bytes: &[u8]) {
         let Some(Message { changes, outages, .. }) = Message::decode_all(bytes, clock::wall_ms()) else {
             return;
         };

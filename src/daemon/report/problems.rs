@@ -10,7 +10,7 @@ pub(in crate::daemon) struct ProblemAges(BTreeMap<String, Instant>);
 
 impl ProblemAges {
     /// Adds the ages that are missing, and forgets the problems that are gone.
-    pub fn fill(&mut self, problems: &mut [Problem]) {
+    pub(crate) fn fill(&mut self, problems: &mut [Problem]) {
         let known = std::mem::take(&mut self.0);
         for problem in problems.iter_mut().filter(|problem| problem.age_ms.is_none()) {
             let since = known.get(&problem.id()).copied().unwrap_or_else(Instant::now);
@@ -29,7 +29,7 @@ pub(in crate::daemon) struct InheritedAges(BTreeMap<String, u64>);
 
 impl InheritedAges {
     /// `reported` returns the greatest age that another node gives for a [`Problem::id`].
-    pub fn extend(
+    pub(crate) fn extend(
         &mut self,
         problems: &mut [Problem],
         uptime_ms: u64,

@@ -141,13 +141,13 @@ impl Report {
         )
     }
 
-    pub fn encode(&self) -> Option<Vec<u8>> {
+    pub(crate) fn encode(&self) -> Option<Vec<u8>> {
         let instances = self.warnings.iter().map(|problem| problem.instance).collect();
         packed::encode(REPORT, &Report { instances, ..self.clone() }, MAX_JSON)
     }
 
     /// `None`: the message is malformed or too long.
-    pub fn decode(bytes: &[u8]) -> Option<Report> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Report> {
         let mut report: Report = packed::decode(bytes, MAX_JSON)?;
         for (problem, instance) in report.warnings.iter_mut().zip(&report.instances) {
             problem.instance = *instance;
@@ -195,7 +195,7 @@ pub(in crate::daemon) struct Reports {
 }
 
 impl Reports {
-    pub fn new(node: Arc<Handles>) -> Reports {
+    pub(crate) fn new(node: Arc<Handles>) -> Reports {
         Reports {
             node,
             by_node: Mutex::default(),
@@ -211,16 +211,16 @@ impl Reports {
     }
 
     /// Replaces the problems that a part has found.
-    pub fn set(&self, finder: Finder, problems: Vec<Problem>) {
+    pub(crate) fn set(&self, finder: Finder, problems: Vec<Problem>) {
         locked(&self.found).insert(finder, problems);
     }
 
-    pub fn found_by(&self, finder: Finder) -> Vec<Problem> {
+    pub(crate) fn found_by(&self, finder: Finder) -> Vec<Problem> {
         locked(&self.found).get(&finder).cloned().unwrap_or_default()
     }
 
     /// Reports this node's file, and the parts of its configuration that are not in force.
-    pub fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>, notes: Vec<String>) {
+    pub(crate) fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>, notes: Vec<String>) {
         locked(&self.notes).of_file = notes;
         self.change(|report| {
             report.digests = sources.digests();
@@ -231,7 +231,7 @@ impl Reports {
     }
 
     /// Reports what commands on other hosts must know of this node's configuration.
-    pub fn set_config(&self, config: &Config) {
+    pub(crate) fn set_config(&self, config: &Config) {
         self.change(|report| {
             report.has_keepalived_conf = Some(config.is_keepalived_conf());
             report.has_only_weights = config.has_only_weights();
@@ -245,19 +245,19 @@ impl Reports {
         nodes.map(|(member, _)| member.name.clone()).collect()
     }
 
-    pub fn file_kinds(&self) -> FileKinds {
+    pub(crate) fn file_kinds(&self) -> FileKinds {
         let (document, reports) = (&self.node.document.newest().document, locked(&self.by_node));
         FileKinds::new(document, |node| reports.get(&node)?.has_keepalived_conf)
     }
 
     /// Reports the ports and certificates of this node's nginx.
-    pub fn set_offer(&self, offer: OwnOffer) {
+    pub(crate) fn set_offer(&self, offer: OwnOffer) {
         self.change(|report| report.nginx = offer.offered());
         *locked(&self.offer) = offer;
     }
 
     /// See [`Servers::refusal`].
-    pub fn https_refusal(&self, command: &NodeCommand, snapshot: &Snapshot) -> Option<String> {
+    pub(crate) fn https_refusal(&self, command: &NodeCommand, snapshot: &Snapshot) -> Option<String> {
         let reports = locked(&self.by_node);
         let mut by_name = BTreeMap::new();
         for (member, report) in of_alive_members(&reports, snapshot) {
@@ -291,17 +291,17 @@ impl Reports {
     }
 
     /// Reports the last alert that each of this node's receivers has got.
-    pub fn set_alerts(&self, alerts: BTreeMap<String, Told>) {
+    pub(crate) fn set_alerts(&self, alerts: BTreeMap<String, Told>) {
         self.change(|report| report.alerts = alerts);
     }
 
     /// The last alert to this receiver, as each node knows it.
-    pub fn last_alerts(&self, receiver: &str) -> Vec<Told> {
+    pub(crate) fn last_alerts(&self, receiver: &str) -> Vec<Told> {
         locked(&self.by_node).values().filter_map(|report| report.alerts.get(receiver).cloned()).collect()
     }
 
     /// How many alive nodes with this receiver come before this node, by name.
-    pub fn rank(&self, receiver: &str, snapshot: &Snapshot) -> u32 {
+    pub(crate) fn rank(&self, receiver: &str, snapshot: &Snapshot) -> u32 {
         of_alive_members(&locked(&self.by_node), snapshot)
             .map(|(member, report)| {
                 u32::from(member.name < self.node.name && report.alerts.contains_key(receiver))
@@ -310,7 +310,12 @@ impl Reports {
     }
 
     /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
-    pub fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot, history: Option<&History>) {
+    pub(crate) fn summarize(
+        &self,
+        mut own: Vec<Problem>,
+        snapshot: &mut Snapshot,
+        history: Option<&History>,
+    ) {
         own.extend(self.offer_problems(snapshot, history));
         self.file_kinds().correct(snapshot, &mut own);
         snapshot.cluster.nodes_with_only_weights = self.nodes_with_only_weights(snapshot);
@@ -355,12 +360,12 @@ impl Reports {
     }
 
     /// Sends this node's report to all connected members.
-    pub fn send_to_all(&self) {
+    pub(crate) fn send_to_all(&self) {
         self.send_to(self.node.transport.connected().into_iter().map(|(node, _)| node), true);
     }
 
     /// `may_ask`: also asks for that node's report, if it is missing.
-    pub fn send(&self, to: NodeId, may_ask: bool) {
+    pub(crate) fn send(&self, to: NodeId, may_ask: bool) {
         self.send_to([to], may_ask);
     }
 
@@ -379,7 +384,7 @@ impl Reports {
     }
 
     /// Handles a message that begins with [`REPORT`].
-    pub fn receive(&self, from: NodeId, bytes: &[u8]) {
+    pub(crate) fn receive(&self, from: NodeId, bytes: &[u8]) {
         let Some(mut report) = Report::decode(bytes) else { return };
         if report.asks {
             self.send(from, false);
@@ -393,7 +398,7 @@ impl Reports {
     }
 
     /// Forgets the reports of nodes that are no longer members.
-    pub fn forget_removed(&self) {
+    pub(crate) fn forget_removed(&self) {
         let document = &self.node.document.newest().document;
         let members: BTreeSet<NodeId> = document.members.iter().map(|member| member.node()).collect();
         locked(&self.by_node).retain(|node, _| *node == self.node.identity.node || members.contains(node));

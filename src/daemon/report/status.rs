@@ -39,7 +39,7 @@ pub(in crate::daemon) struct Status {
 }
 
 impl Status {
-    pub fn new(
+    pub(crate) fn new(
         node: Arc<Handles>,
         reports: Arc<Reports>,
         hooks: Arc<hooks::Counters>,
@@ -59,24 +59,24 @@ impl Status {
     }
 
     /// From now on, takes ages from this history, which outlasts a restart.
-    pub fn date_by(&self, history: Arc<History>) {
+    pub(crate) fn date_by(&self, history: Arc<History>) {
         let _ = self.history.set(history);
     }
 
     /// Adds an event to the stored ones, and to those of later snapshots.
-    pub fn note(&self, warning: bool, text: String) {
+    pub(crate) fn note(&self, warning: bool, text: String) {
         self.node.events.note(warning, &text);
         let mut noted = locked(&self.noted);
         noted.truncate(MAX_NOTED - 1);
         noted.push_front((Instant::now(), text));
     }
 
-    pub fn reports(&self) -> &Reports {
+    pub(crate) fn reports(&self) -> &Reports {
         &self.reports
     }
 
     /// `None`: the core thread does not answer.
-    pub async fn snapshot(&self) -> Option<Snapshot> {
+    pub(crate) async fn snapshot(&self) -> Option<Snapshot> {
         let (mut snapshot, mut problems) = self.node.core.ask(ToCore::Snapshot).await?;
         let transport = self.node.transport.counters();
         let gossip = self.node.gossip.upgrade().map(|gossip| gossip.counters()).unwrap_or_default();

@@ -43,7 +43,7 @@ pub(in crate::daemon) struct ActiveConfig {
 }
 
 impl ActiveConfig {
-    pub fn new(
+    pub(crate) fn new(
         start: Start,
         node: Arc<Handles>,
         workers: Workers,
@@ -69,47 +69,47 @@ impl ActiveConfig {
         active
     }
 
-    pub fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> &Config {
         &self.config
     }
 
-    pub fn reader(&self) -> &Reader {
+    pub(crate) fn reader(&self) -> &Reader {
         &self.reader
     }
 
-    pub fn file(&self) -> &str {
+    pub(crate) fn file(&self) -> &str {
         &self.file
     }
 
-    pub fn settings(&self) -> Option<&Settings> {
+    pub(crate) fn settings(&self) -> Option<&Settings> {
         self.settings.as_ref()
     }
 
-    pub fn offer(&self) -> Arc<Mutex<String>> {
+    pub(crate) fn offer(&self) -> Arc<Mutex<String>> {
         self.offer.clone()
     }
 
-    pub fn workers(&mut self) -> &mut Workers {
+    pub(crate) fn workers(&mut self) -> &mut Workers {
         &mut self.workers
     }
 
     /// See [`Workers::port_changes`].
-    pub fn port_changes(&mut self) -> Vec<ToCore> {
+    pub(crate) fn port_changes(&mut self) -> Vec<ToCore> {
         self.workers.port_changes(&self.config)
     }
 
     /// Stops the workers, and returns the last configuration.
-    pub async fn stop(self) -> Config {
+    pub(crate) async fn stop(self) -> Config {
         self.workers.stop().await;
         self.config
     }
 
-    pub fn checker(&self) -> Checker {
+    pub(crate) fn checker(&self) -> Checker {
         self.checker_for(&self.file)
     }
 
     /// Like [`ActiveConfig::checker`], for a file that is not applied yet.
-    pub fn checker_for(&self, file: &str) -> Checker {
+    pub(crate) fn checker_for(&self, file: &str) -> Checker {
         Checker {
             reader: self.reader.clone(),
             file: file.into(),
@@ -118,13 +118,13 @@ impl ActiveConfig {
     }
 
     /// What this node's file and the cluster settings in force say.
-    pub fn sources(&self) -> Sources<'_> {
+    pub(crate) fn sources(&self) -> Sources<'_> {
         let settings = self.settings.as_ref().map_or("", |settings| &settings.text);
         Sources::new(&self.config, &self.file, settings)
     }
 
     /// Makes the configuration again, if a program or a subnet that the host has lacked may be there now.
-    pub fn retry_missing_parts(&mut self) {
+    pub(crate) fn retry_missing_parts(&mut self) {
         let config = &self.config;
         // A keepalived.conf would be read again, with edits that wait for a reload.
         if config.lacks.len() > config.withheld.len()
@@ -137,7 +137,7 @@ impl ActiveConfig {
     }
 
     /// Applies the settings of the newest cluster document, unless this node already uses them. Returns true if they were applied.
-    pub fn apply_settings(&mut self) -> bool {
+    pub(crate) fn apply_settings(&mut self) -> bool {
         let settings = self.node.document.newest().document.settings.clone();
         let version = settings.version;
         let used = Some(&settings).filter(|settings| settings.version > 0);
@@ -181,7 +181,7 @@ impl ActiveConfig {
     }
 
     /// Applies a file that has passed all checks, with the newest settings if they fit. Returns the previous file.
-    pub fn apply_file(&mut self, file: String) -> String {
+    pub(crate) fn apply_file(&mut self, file: String) -> String {
         let previous = std::mem::replace(&mut self.file, file);
         (self.refused_edit, self.waiting_edit, self.refused_settings) = (None, None, None);
         if !self.apply_settings()
@@ -193,7 +193,7 @@ impl ActiveConfig {
     }
 
     /// Applies a step of `haclusterd migrate`. The keepalived.conf is not read again, because it may be half edited.
-    pub fn apply_membership(&mut self, new: Membership) {
+    pub(crate) fn apply_membership(&mut self, new: Membership) {
         let Source::Migrated { membership, .. } = &mut self.reader.source else { return };
         let mut config = self.config.clone();
         config.let_cluster_decide(new.is_complete);
@@ -202,7 +202,7 @@ impl ActiveConfig {
     }
 
     /// Reports why the edit that the daemon has found at its start is not in force.
-    pub fn note_refused_edit(&mut self, why: &str) {
+    pub(crate) fn note_refused_edit(&mut self, why: &str) {
         let text = format!("an edit of the file is not in force: {}", why.lines().next().unwrap_or_default());
         if self.refused_edit.as_ref() != Some(&text) {
             tracing::warn!("{text}");
@@ -211,7 +211,7 @@ impl ActiveConfig {
         }
     }
 
-    pub fn note_waiting_edit(&mut self, note: Option<String>) {
+    pub(crate) fn note_waiting_edit(&mut self, note: Option<String>) {
         if note != self.waiting_edit {
             self.waiting_edit = note;
             self.update_report();

@@ -33,7 +33,7 @@ impl Checker {
     }
 
     /// The text of the present settings. If the cluster has none yet, they are made from this node's configuration.
-    pub fn base_text(&self, document: &Document) -> Result<String, String> {
+    pub(crate) fn base_text(&self, document: &Document) -> Result<String, String> {
         match document.settings.version {
             0 => Ok(self.config(None)?.shared_toml()),
             _ => Ok(document.settings.text.clone()),
@@ -41,7 +41,7 @@ impl Checker {
     }
 
     /// The document with changed settings, and the warnings that the change causes. A text that repeats the settings changes nothing.
-    pub fn change(
+    pub(crate) fn change(
         &self,
         document: &Document,
         request: &SettingsRequest,
@@ -153,7 +153,11 @@ impl Checker {
     }
 
     /// The document after an edit of this node's file. `None`: it already has the edit.
-    pub fn change_by_file(&self, document: &Document, edit: &Edit) -> Result<Option<Document>, String> {
+    pub(crate) fn change_by_file(
+        &self,
+        document: &Document,
+        edit: &Edit,
+    ) -> Result<Option<Document>, String> {
         let before = parse(&document.settings)?;
         let Some(text) = edit.merge(&before)?.text else { return Ok(None) };
         let settings = Settings { version: before.version() + 1, text };

@@ -10,6 +10,6 @@ mod trial;
 pub(super) mod versions;
 
 pub(super) use checker::Checker;
-pub use reader::{Edited, Reader};
-pub use replaced::replaced_vips;
-pub use trial::{Caution, SettingsChange, Trial};
+pub(crate) use reader::{Edited, Reader};
+pub(crate) use replaced::replaced_vips;
+pub(crate) use trial::{Caution, SettingsChange, Trial};

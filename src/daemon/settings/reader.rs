@@ -13,7 +13,7 @@ use std::net::IpAddr;
 const COPY: &str = "# [cluster] and [[vip]] are in the cluster settings.\n";
 
 #[derive(Debug, Clone)]
-pub struct Reader {
+pub(crate) struct Reader {
     pub source: Source,
     /// Those of the configuration that is in force.
     pub copies: Copies,
@@ -27,7 +27,7 @@ pub struct Reader {
 
 /// An edit of the file, and what it makes of the cluster settings and of this node.
 #[derive(Debug)]
-pub struct Edited {
+pub(crate) struct Edited {
     pub edit: Edit,
     pub merged: Merged,
     pub change: SettingsChange,
@@ -38,7 +38,7 @@ pub struct Edited {
 
 impl Reader {
     #[must_use]
-    pub fn new(source: Source, applied: &Applied) -> Reader {
+    pub(crate) fn new(source: Source, applied: &Applied) -> Reader {
         Reader {
             source,
             former_routers: Vec::new(),
@@ -52,7 +52,7 @@ impl Reader {
     ///
     /// # Errors
     /// If the file or the settings have mistakes, or do not fit together.
-    pub fn parse(
+    pub(crate) fn parse(
         &self,
         file: &str,
         settings: Option<&Settings>,
@@ -89,7 +89,7 @@ impl Reader {
     ///
     /// # Errors
     /// If the edit has mistakes, conflicts with the settings, or must not be made on this node.
-    pub fn edited(
+    pub(crate) fn edited(
         &self,
         applied: &Applied,
         file: &str,
@@ -141,7 +141,7 @@ impl Reader {
 
     /// A line for each value of the file that is not in force, because the settings have another one.
     #[must_use]
-    pub fn differences(&self, file: &str, settings: &str) -> Vec<String> {
+    pub(crate) fn differences(&self, file: &str, settings: &str) -> Vec<String> {
         let file = Shared::of_file(file, self.source.path()).ok().filter(|file| !file.is_empty());
         file.and_then(|file| config::settings::edit::differences(&file, settings).ok()).unwrap_or_default()
     }

@@ -63,7 +63,7 @@ pub(in crate::daemon) struct Proposed {
 }
 
 impl Reloader {
-    pub fn new(node: Arc<Handles>, start: &Start) -> Reloader {
+    pub(crate) fn new(node: Arc<Handles>, start: &Start) -> Reloader {
         Reloader {
             node,
             applied: start.applied.clone(),
@@ -75,19 +75,19 @@ impl Reloader {
     }
 
     /// Whether an edit is being decided. Until then, the file is not replaced, and new settings wait.
-    pub fn is_proposing(&self) -> bool {
+    pub(crate) fn is_proposing(&self) -> bool {
         self.proposal.is_some()
     }
 
     /// Waits for the decision, which must go to [`Reloader::finish`]. `None`: no edit is proposed. Safe to cancel.
-    pub async fn decision(&mut self) -> Option<Proposed> {
+    pub(crate) async fn decision(&mut self) -> Option<Proposed> {
         let decision = self.proposal.as_mut()?.await;
         self.proposal = None;
         decision.ok()
     }
 
     /// Reads the file again and applies all of it, or nothing.
-    pub async fn reload(&mut self, active: &mut ActiveConfig, caution: Caution, answer: Answer) {
+    pub(crate) async fn reload(&mut self, active: &mut ActiveConfig, caution: Caution, answer: Answer) {
         if !self.is_proposing() {
             let file = active.reader().source.text().map_err(|error| error.to_string());
             self.load(active, file, caution, Some(answer)).await;
@@ -100,7 +100,7 @@ impl Reloader {
     }
 
     /// Reloads for a signal, and logs the result.
-    pub async fn reload_and_log(&mut self, active: &mut ActiveConfig) {
+    pub(crate) async fn reload_and_log(&mut self, active: &mut ActiveConfig) {
         let (answer, result) = oneshot::channel();
         self.reload(active, Caution::Usual, answer).await;
         let events = self.node.events.clone();
@@ -121,7 +121,7 @@ impl Reloader {
     }
 
     /// Reports an edit that waits in the file, and records if new cluster settings overtake it.
-    pub fn watch_file(&mut self, active: &mut ActiveConfig) {
+    pub(crate) fn watch_file(&mut self, active: &mut ActiveConfig) {
         let Ok(file) = active.reader().source.text() else { return };
         let newest = self.node.document.newest();
         let are_settings_new = newest.document.settings != self.seen.1;
@@ -173,7 +173,7 @@ impl Reloader {
     }
 
     /// Proposes the edit that the daemon has found at its start, unless that is done, or the file has changed again.
-    pub async fn propose_found_edit(&mut self, active: &mut ActiveConfig) {
+    pub(crate) async fn propose_found_edit(&mut self, active: &mut ActiveConfig) {
         if self.has_edit && !self.is_proposing() && self.seen.0 == active.file() {
             let file = active.file().to_owned();
             self.load(active, Ok(file), Caution::AtStart, None).await;
@@ -259,7 +259,7 @@ impl Reloader {
     }
 
     /// Finishes a reload whose edit the cluster has decided or refused.
-    pub async fn finish(
+    pub(crate) async fn finish(
         &mut self,
         active: &mut ActiveConfig,
         Proposed { checked, result, answer }: Proposed,
@@ -372,7 +372,11 @@ impl Reloader {
     }
 
     /// Changes the configuration file for an operator on another node.
-    pub async fn set_priority(&mut self, active: &mut ActiveConfig, priority: Priority) -> CommandResult {
+    pub(crate) async fn set_priority(
+        &mut self,
+        active: &mut ActiveConfig,
+        priority: Priority,
+    ) -> CommandResult {
         let name = active.config().node.name.clone();
         let Source::Toml(path) = active.reader().source.clone() else {
             return Err(format!("{name} runs a keepalived.conf; change that file"));

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A warning for each of the `next` VIPs that has some, but not exactly, the addresses of one that is served now.
 #[must_use]
-pub fn replaced_vips(snapshot: &Snapshot, next: &[Vip], is_keepalived_conf: bool) -> Vec<String> {
+pub(crate) fn replaced_vips(snapshot: &Snapshot, next: &[Vip], is_keepalived_conf: bool) -> Vec<String> {
     let ids: BTreeSet<&str> = snapshot.vips.iter().map(|row| row.id.as_str()).collect();
 
     // A virtual router has no term, and continues with its new addresses.

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How a change is judged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Caution {
+pub(crate) enum Caution {
     Usual,
     /// `--force`: an outage is only a warning.
     Forced,
@@ -22,7 +22,7 @@ pub enum Caution {
 
 /// The cluster before a change.
 #[derive(Debug, Clone)]
-pub struct Trial {
+pub(crate) struct Trial {
     snapshot: Snapshot,
     caution: Caution,
 }
@@ -37,7 +37,7 @@ struct Change<'a> {
 
 /// What a trial must know about a change of the cluster settings. By default, they stay as they are.
 #[derive(Debug, Default)]
-pub struct SettingsChange {
+pub(crate) struct SettingsChange {
     differs: bool,
     /// The keys of each check, by its name.
     checks_before: BTreeMap<String, toml::Table>,
@@ -49,7 +49,7 @@ pub struct SettingsChange {
 impl SettingsChange {
     /// `before` is `None` if the present settings cannot be read.
     #[must_use]
-    pub fn new(before: Option<&ParsedSettings<'_>>, after: &ParsedSettings<'_>) -> SettingsChange {
+    pub(crate) fn new(before: Option<&ParsedSettings<'_>>, after: &ParsedSettings<'_>) -> SettingsChange {
         let checks_after = BTreeMap::from_iter(after.checks());
         let Some(before) = before else {
             return SettingsChange { differs: true, checks_after, ..SettingsChange::default() };
@@ -71,7 +71,7 @@ impl SettingsChange {
 
 impl Trial {
     #[must_use]
-    pub fn new(snapshot: Snapshot, caution: Caution) -> Trial {
+    pub(crate) fn new(snapshot: Snapshot, caution: Caution) -> Trial {
         Trial { snapshot, caution }
     }
 
@@ -84,7 +84,7 @@ impl Trial {
     ///
     /// # Errors
     /// A line for each VIP that would lose its owner, and the remedy.
-    pub fn judge(&self, next: &Config, settings: &SettingsChange) -> Result<Vec<String>, String> {
+    pub(crate) fn judge(&self, next: &Config, settings: &SettingsChange) -> Result<Vec<String>, String> {
         let change = Change { trial: self, next, settings };
         let rows = &self.snapshot.vips;
         // In reverse, so that a VIP replaces a virtual router with its addresses.

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 /// Maximum number of questions on one interface in one round, for all VIPs together. Eight rounds reach the gateways
 /// of a thousand VIPs.
-pub const MAX_ROUND: usize = 128;
+pub(crate) const MAX_ROUND: usize = 128;
 /// Maximum number of neighbors on one interface that are waited for, except gateways, for all VIPs together. If there
 /// are many VIPs, they only ask gateways.
 const MAX_OTHERS: usize = 64;

@@ -176,42 +176,42 @@ impl VipAddresses {
 
     /// The interval between two announcements.
     #[must_use]
-    pub fn refresh(&self) -> Duration {
+    pub(crate) fn refresh(&self) -> Duration {
         self.refresh
     }
 
     /// Changes the interval between two announcements.
-    pub fn set_refresh(&mut self, refresh: Duration) {
+    pub(crate) fn set_refresh(&mut self, refresh: Duration) {
         self.refresh = refresh;
     }
 
     /// Returns true if no address is on this host.
     #[must_use]
-    pub fn is_absent(&self) -> bool {
+    pub(crate) fn is_absent(&self) -> bool {
         self.state == State::Absent
     }
 
     /// Returns true if this host does not answer for the addresses, so that another node may own the VIP.
     #[must_use]
-    pub fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.is_absent() || self.is_stuck()
     }
 
     /// Returns true if the addresses could not be removed, and the fence drops their packets.
     #[must_use]
-    pub fn is_stuck(&self) -> bool {
+    pub(crate) fn is_stuck(&self) -> bool {
         matches!(self.state, State::Removing { silent: true, .. })
     }
 
     /// Returns true if the addresses are on this host.
     #[must_use]
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         matches!(self.state, State::Held { .. })
     }
 
     /// Returns true if the kernel has not confirmed the addresses yet.
     #[must_use]
-    pub fn is_adding(&self) -> bool {
+    pub(crate) fn is_adding(&self) -> bool {
         self.state == State::Adding
     }
 
@@ -279,7 +279,7 @@ impl VipAddresses {
 
     /// Notes that the fence has been extended for all VIPs at once. Returns false if the addresses are not on this
     /// host.
-    pub fn prolong(&mut self, until: Instant) -> bool {
+    pub(crate) fn prolong(&mut self, until: Instant) -> bool {
         let there = matches!(self.state, State::Held { .. } | State::Adding);
         if there {
             self.fence_until = self.fence_until.max(until);
@@ -288,7 +288,7 @@ impl VipAddresses {
     }
 
     /// Notes that the lease has become shorter: the kernel must get the new end of the addresses at once.
-    pub fn shorten(&mut self) {
+    pub(crate) fn shorten(&mut self) {
         self.shortened = true;
     }
 
@@ -326,7 +326,7 @@ impl VipAddresses {
     }
 
     /// Processes the kernel's answer to [`AddressAction::Remove`].
-    pub fn removed(&mut self, ok: bool, now: Instant) {
+    pub(crate) fn removed(&mut self, ok: bool, now: Instant) {
         if let State::Removing { retry_at, .. } = &mut self.state {
             match ok {
                 true => self.state = State::Absent,
@@ -336,14 +336,14 @@ impl VipAddresses {
     }
 
     /// Notes that the fence drops the packets of addresses that could not be removed.
-    pub fn silenced(&mut self) {
+    pub(crate) fn silenced(&mut self) {
         if let State::Removing { silent, .. } = &mut self.state {
             *silent = true;
         }
     }
 
     /// Notes that another program has removed an address. Returns true if it must be added again.
-    pub fn lost(&mut self, now: Instant) -> bool {
+    pub(crate) fn lost(&mut self, now: Instant) -> bool {
         let held = self.is_held();
         if held {
             self.state = State::Lost { readd_at: now + READD_DELAY };
@@ -352,7 +352,7 @@ impl VipAddresses {
     }
 
     /// Removes addresses that the previous incarnation has left on this host.
-    pub fn discard(&mut self, now: Instant) {
+    pub(crate) fn discard(&mut self, now: Instant) {
         self.state = State::Removing { retry_at: Some(now), silent: false };
     }
 
@@ -365,7 +365,7 @@ impl VipAddresses {
     }
 
     /// Starts the announcements again: after the link has returned, or after a conflict.
-    pub fn announce_again(&mut self, now: Instant) {
+    pub(crate) fn announce_again(&mut self, now: Instant) {
         if let State::Held { announcing, verifying, .. } = &mut self.state {
             (*announcing, *verifying) = (Schedule::begin(now), Schedule::begin(now));
         }
@@ -380,19 +380,19 @@ impl VipAddresses {
     }
 
     /// Starts the announcements again, once the kernel has had time to apply a new configuration.
-    pub fn announce_soon(&mut self, now: Instant) {
+    pub(crate) fn announce_soon(&mut self, now: Instant) {
         self.announce_again(now + ANNOUNCEMENT_TIMES[0]);
     }
 
     /// When [`VipAddresses::follow`] must be called again, if nothing changes.
     #[must_use]
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.next_step().into_iter().chain(self.next_renewal()).min()
     }
 
     /// When the lifetime of the addresses must be extended. `None`: they are not on this host.
     #[must_use]
-    pub fn next_renewal(&self) -> Option<Instant> {
+    pub(crate) fn next_renewal(&self) -> Option<Instant> {
         match self.state {
             State::Held { refresh_at, .. } => Some(refresh_at),
             _ => None,
@@ -401,7 +401,7 @@ impl VipAddresses {
 
     /// Like [`VipAddresses::deadline`], but without regular renewals.
     #[must_use]
-    pub fn next_step(&self) -> Option<Instant> {
+    pub(crate) fn next_step(&self) -> Option<Instant> {
         match self.state {
             State::Held { announcing, verifying, refresh_at } => announcing
                 .next

@@ -42,7 +42,7 @@ pub(crate) struct Pacing {
 }
 
 impl Pacing {
-    pub fn new(now: Instant) -> Pacing {
+    pub(crate) fn new(now: Instant) -> Pacing {
         Pacing {
             pace: Pace::Fast,
             members: Default::default(),
@@ -52,7 +52,7 @@ impl Pacing {
     }
 
     /// Updates how often messages of each node are expected, if the voters or the members have changed.
-    pub fn expect_adverts(&mut self, election: &mut Election, now: Instant) {
+    pub(crate) fn expect_adverts(&mut self, election: &mut Election, now: Instant) {
         let members = (election.voters.stamp(), election.peers.len());
         if std::mem::replace(&mut self.members, members) != members {
             election.set_paces(self.pace == Pace::Spare, now);
@@ -60,7 +60,7 @@ impl Pacing {
     }
 
     /// Chooses the pace for the advert that is sent now.
-    pub fn choose(&mut self, can_be_spare: bool, node: &Node, election: &mut Election, now: Instant) {
+    pub(crate) fn choose(&mut self, can_be_spare: bool, node: &Node, election: &mut Election, now: Instant) {
         let timers = election.renewal_timers();
         // A voter without VIPs gets each answer with the other voter's next advert, so its last two adverts can be unanswered.
         let answers_wait = node.votes(election) && !election.lease.needs_any_vip();
@@ -88,7 +88,7 @@ impl Pacing {
         }
     }
 
-    pub fn interval(&self, timers: &Timers) -> Duration {
+    pub(crate) fn interval(&self, timers: &Timers) -> Duration {
         match self.pace {
             Pace::Urgent => timers.advert / 2,
             Pace::Fast => timers.advert,
@@ -98,11 +98,11 @@ impl Pacing {
     }
 
     /// An extra advert was sent now, and is repeated unless it is answered.
-    pub fn await_answers(&mut self, timers: &Timers, now: Instant) {
+    pub(crate) fn await_answers(&mut self, timers: &Timers, now: Instant) {
         self.awaited = Some((now, now + timers.advert));
     }
 
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.awaited.map(|(_, overdue)| overdue)
     }
 }

@@ -80,7 +80,7 @@ pub fn start_delay(snapshot: &Snapshot) -> Duration {
 /// The situation without the problems of planned maintenance. If these are the only ones, it is still as last `told`, unless
 /// that was an outage.
 #[must_use]
-pub fn situation(snapshot: &Snapshot, told: &Told) -> Situation {
+pub(crate) fn situation(snapshot: &Snapshot, told: &Told) -> Situation {
     let summary = snapshot.summary();
     let mut subjects = Vec::new();
     for problem in &summary.problems {

@@ -53,7 +53,7 @@ impl Default for Situation {
 
 impl Situation {
     /// `subjects`: the names of what has a problem, the worst first, each with how bad that is.
-    pub fn new<'a>(state: State, subjects: impl IntoIterator<Item = (&'a str, u8)>) -> Situation {
+    pub(crate) fn new<'a>(state: State, subjects: impl IntoIterator<Item = (&'a str, u8)>) -> Situation {
         let mut all: BTreeMap<u32, u8> = BTreeMap::new();
         for (name, weight) in subjects {
             let key = digest(name.as_bytes()) as u32;

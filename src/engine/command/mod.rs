@@ -6,9 +6,9 @@
 //! rest. So a lost or late command cannot cause a second owner.
 
 mod move_judge;
-pub mod operator;
+pub(crate) mod operator;
 pub mod restart;
-pub mod shutdown;
-pub mod standby;
+pub(crate) mod shutdown;
+pub(crate) mod standby;
 pub(crate) mod stored_moves;
-pub mod voter_requests;
+pub(crate) mod voter_requests;

@@ -23,14 +23,19 @@ pub(super) struct MoveJudge<'a> {
 impl<'a> MoveJudge<'a> {
     /// # Errors
     /// There is no VIP or node of that name.
-    pub fn new(vip: &str, to: &'a str, vips: &'a Vips, view: &'a View<'a>) -> Result<MoveJudge<'a>, String> {
+    pub(crate) fn new(
+        vip: &str,
+        to: &'a str,
+        vips: &'a Vips,
+        view: &'a View<'a>,
+    ) -> Result<MoveJudge<'a>, String> {
         let vip = vips.named(vip)?;
         let target = view.of(view.election.node_named(to)?);
         Ok(MoveJudge { vip, ranking: vip.ranking(view), fitness: vip.fitness(view), target, to, view })
     }
 
     /// Whether the target could not take over yet, but may in a moment.
-    pub fn is_premature(&self, force: bool) -> bool {
+    pub(crate) fn is_premature(&self, force: bool) -> bool {
         let node = self.target.node();
         if !Outlook::present(self.view).has_majority() {
             return self.view.node.is_starting(self.view.now);
@@ -49,7 +54,7 @@ impl<'a> MoveJudge<'a> {
     ///
     /// # Errors
     /// Says why it is refused.
-    pub fn validate(&self, force: bool) -> Result<String, String> {
+    pub(crate) fn validate(&self, force: bool) -> Result<String, String> {
         let MoveJudge { to, view, .. } = *self;
         let name = self.vip.name();
         let node = self.target.node();

@@ -95,12 +95,12 @@ pub(crate) struct StandbyJudge<'a> {
 }
 
 impl<'a> StandbyJudge<'a> {
-    pub fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> StandbyJudge<'a> {
+    pub(crate) fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> StandbyJudge<'a> {
         StandbyJudge { view, vips, routers }
     }
 
     /// Refuses standby if a VIP would then have no owner.
-    pub fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), String> {
         if !self.view.admits_new_owners() && self.held().next().is_some() {
             return Err("the voters are changing, so no other node can take over yet; repeat this in a few seconds, or use \
                         --force to leave the VIPs without an owner until then"
@@ -118,7 +118,7 @@ impl<'a> StandbyJudge<'a> {
     }
 
     /// Whether a VIP of this node has a successor that could not take over at once.
-    pub fn is_premature(&self) -> bool {
+    pub(crate) fn is_premature(&self) -> bool {
         let view = self.view;
         let is_any_starting = view.peers().any(PeerFacts::is_getting_ready);
 

@@ -13,7 +13,7 @@ pub(crate) struct StoredMoves(Vec<(VipId, Pin, Vec<MacAddr>)>);
 
 impl StoredMoves {
     /// Continues the moves that an earlier incarnation has stored.
-    pub fn resume(&mut self, config: &Config, vips: &mut Vips, now: Instant) {
+    pub(crate) fn resume(&mut self, config: &Config, vips: &mut Vips, now: Instant) {
         for stored in &config.moves {
             let pin = Pin::resume(stored, config.record.node, now);
             self.0.push((stored.vip, pin.clone(), stored.overruled.clone()));
@@ -28,7 +28,7 @@ impl StoredMoves {
     }
 
     /// Has the daemon store the moves, if they have changed.
-    pub fn update(&mut self, vips: &Vips, outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn update(&mut self, vips: &Vips, outbox: &mut Outbox, now: Instant) {
         let mut moves = Vec::new();
         for vip in vips.iter() {
             let overruled: Vec<MacAddr> = vip.conflicts.overruled.macs(now).collect();

@@ -2,8 +2,6 @@
 //!
 //! [`crate::election::voters`] makes the new voter set from an accepted request.
 
-pub use haclusterd_proto::problem::REMOVED;
-
 use crate::election::peers::Peer;
 use crate::election::seats::{Seat, Seats};
 use crate::election::voter_change::VoterChange;
@@ -68,12 +66,12 @@ pub(crate) struct RequestJudge<'a> {
 }
 
 impl<'a> RequestJudge<'a> {
-    pub fn new(view: &'a View<'a>) -> RequestJudge<'a> {
+    pub(crate) fn new(view: &'a View<'a>) -> RequestJudge<'a> {
         RequestJudge { view }
     }
 
     /// See [`Engine::validate_voter_request`].
-    pub fn validate(&self, request: &VoterRequest) -> Result<(VoterChange, String), String> {
+    pub(crate) fn validate(&self, request: &VoterRequest) -> Result<(VoterChange, String), String> {
         let View { election, now, .. } = *self.view;
         self.may_change_voters(request)?;
         let set = election.voters.set().ok_or(
@@ -136,7 +134,7 @@ impl<'a> RequestJudge<'a> {
     }
 
     /// The option with which `haclusterd remove` would remove this failed node. `None`: it would be refused.
-    pub fn removal(&self, node: NodeId) -> Option<Removal> {
+    pub(crate) fn removal(&self, node: NodeId) -> Option<Removal> {
         let view = self.view;
         let is_accepted = |is_off| {
             let request = VoterRequest::Expel { name: node.to_string(), force: false, is_off };

@@ -308,7 +308,7 @@ impl<D: Document> Consensus<D> {
     }
 
     /// Notes that the present version was sent to another node.
-    pub fn shared(&mut self) {
+    pub(crate) fn shared(&mut self) {
         self.is_shared = true;
     }
 
@@ -353,7 +353,7 @@ impl<D: Document> Consensus<D> {
 
     /// Returns true while a proposal of this node is under way.
     #[must_use]
-    pub fn is_proposing(&self) -> bool {
+    pub(crate) fn is_proposing(&self) -> bool {
         self.proposal.is_some()
     }
 

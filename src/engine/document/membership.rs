@@ -17,9 +17,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// Maximum number of nodes that can join with one token.
-pub const MAX_USES: u32 = 100;
+pub(crate) const MAX_USES: u32 = 100;
 /// Maximum lifetime of a token in seconds: 30 days.
-pub const MAX_TTL_S: u64 = 30 * 24 * 3600;
+pub(crate) const MAX_TTL_S: u64 = 30 * 24 * 3600;
 /// Time in seconds for which an ended token is kept, so that a node that uses it too late gets the reason.
 const ENDED_TOKEN_RETENTION_S: u64 = 24 * 3600;
 

@@ -29,7 +29,7 @@ struct Entry {
 impl Attendance {
     /// `members`: each with its presence, and whether it votes. `has_majority`: this node is in contact with one.
     /// Otherwise, it may be the absent one itself.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         members: impl Iterator<Item = (NodeId, Presence, bool)>,
         has_majority: bool,
@@ -53,7 +53,7 @@ impl Attendance {
     }
 
     /// For how long the member has been present without a break.
-    pub fn present_for(&self, node: NodeId, now: Instant) -> Duration {
+    pub(crate) fn present_for(&self, node: NodeId, now: Instant) -> Duration {
         self.0
             .get(&node)
             .filter(|entry| entry.is_present)
@@ -61,13 +61,13 @@ impl Attendance {
     }
 
     /// The members that have been absent for at least this time.
-    pub fn absent_for(&self, time: Duration, now: Instant) -> Vec<NodeId> {
+    pub(crate) fn absent_for(&self, time: Duration, now: Instant) -> Vec<NodeId> {
         let absent = self.0.iter().filter(|(_, entry)| !entry.is_present && now.since(entry.since) >= time);
         absent.map(|(node, _)| *node).collect()
     }
 
     /// Refines what the member's last adverts show by its past.
-    pub fn judge(&self, node: NodeId, seen: Presence, now: Instant) -> Presence {
+    pub(crate) fn judge(&self, node: NodeId, seen: Presence, now: Instant) -> Presence {
         let Some(entry) = self.0.get(&node) else { return seen };
         let probation = match entry.losses.checked_sub(FREE_LOSSES + 1) {
             Some(more) => FIRST_PROBATION.saturating_mul(4_u32.saturating_pow(more)),

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 /// How far this node has got with one VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// The node does not want the VIP, or waits until it may request it.
     Idle,
     /// It requests the VIP from the voters.
@@ -43,7 +43,7 @@ pub enum Phase {
 
 /// All facts about one VIP on which the next step of its candidacy depends.
 #[derive(Clone, Debug)]
-pub struct Conditions {
+pub(crate) struct Conditions {
     /// When this node may request the VIP. `None`: not under these conditions, for example because the VIP has an owner.
     pub may_request_at: Option<Instant>,
     /// Why this node must not own the VIP. `None`: it may.
@@ -66,7 +66,7 @@ pub struct Conditions {
 
 /// This node's candidacy for one VIP.
 #[derive(Clone, Debug, Serialize)]
-pub struct Candidacy {
+pub(crate) struct Candidacy {
     phase: Phase,
     /// While idle, this node does not request the VIP before this time.
     not_before: Instant,
@@ -76,7 +76,7 @@ pub struct Candidacy {
 
 /// A change of the [`Phase`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Transition {
+pub(crate) enum Transition {
     /// Begins to request the VIP.
     Requests,
     /// Ends a request that did not succeed in time.
@@ -97,37 +97,37 @@ pub enum Transition {
 impl Candidacy {
     /// A candidacy that has not requested the VIP yet.
     #[must_use]
-    pub fn new(now: Instant) -> Candidacy {
+    pub(crate) fn new(now: Instant) -> Candidacy {
         Candidacy { phase: Phase::Idle, not_before: now, failures: 0 }
     }
 
     /// The candidacy for a VIP that this incarnation has resumed from the previous one.
     #[must_use]
-    pub fn resumed(term: Term, now: Instant) -> Candidacy {
+    pub(crate) fn resumed(term: Term, now: Instant) -> Candidacy {
         Candidacy { phase: Phase::Owner { since: now, term }, ..Candidacy::new(now) }
     }
 
     /// How far this node has got.
     #[must_use]
-    pub fn phase(&self) -> Phase {
+    pub(crate) fn phase(&self) -> Phase {
         self.phase
     }
 
     /// Number of requests that were given up since this node last owned the VIP.
     #[must_use]
-    pub fn failures(&self) -> u32 {
+    pub(crate) fn failures(&self) -> u32 {
         self.failures
     }
 
     /// Whether this node's adverts must request the lease.
     #[must_use]
-    pub fn needs_lease(&self) -> bool {
+    pub(crate) fn needs_lease(&self) -> bool {
         self.phase != Phase::Idle
     }
 
     /// The term under which this node holds the lease, also while it removes the addresses. `None`: it does not.
     #[must_use]
-    pub fn held_term(&self) -> Option<Term> {
+    pub(crate) fn held_term(&self) -> Option<Term> {
         match self.phase {
             Phase::Owner { term, .. } | Phase::Releasing { term, .. } => Some(term),
             Phase::Idle | Phase::Requesting { .. } => None,
@@ -135,24 +135,24 @@ impl Candidacy {
     }
 
     /// Makes no request before `until`, even if no other node owns the VIP.
-    pub fn postpone(&mut self, until: Instant) {
+    pub(crate) fn postpone(&mut self, until: Instant) {
         self.not_before = self.not_before.max(until);
     }
 
     /// The earliest time of the next request. `None`: the candidacy is not idle.
     #[must_use]
-    pub fn postponed_until(&self) -> Option<Instant> {
+    pub(crate) fn postponed_until(&self) -> Option<Instant> {
         (self.phase == Phase::Idle).then_some(self.not_before)
     }
 
     /// Whether the candidacy is idle and must stay so for now.
     #[must_use]
-    pub fn is_postponed(&self, now: Instant) -> bool {
+    pub(crate) fn is_postponed(&self, now: Instant) -> bool {
         self.phase == Phase::Idle && now < self.not_before
     }
 
     /// Takes the next step that the conditions require. Call it again until it returns `None`.
-    pub fn step(&mut self, conditions: &Conditions, now: Instant) -> Option<Transition> {
+    pub(crate) fn step(&mut self, conditions: &Conditions, now: Instant) -> Option<Transition> {
         match self.phase {
             Phase::Idle => {
                 let is_due = self.next_request(conditions).is_some_and(|at| at <= now);
@@ -178,7 +178,7 @@ impl Candidacy {
 
     /// When `step` may return a transition although no condition has changed.
     #[must_use]
-    pub fn deadline(&self, conditions: &Conditions) -> Option<Instant> {
+    pub(crate) fn deadline(&self, conditions: &Conditions) -> Option<Instant> {
         match self.phase {
             Phase::Idle => self.next_request(conditions),
             Phase::Requesting { since } => Some(since + conditions.request_timeout),

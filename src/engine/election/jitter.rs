@@ -13,6 +13,6 @@ pub(crate) fn rendezvous(vip: VipId, node: NodeId) -> u64 {
 /// Delay in milliseconds, from 0 to `below` - 1, that differs from node to node. It keeps two nodes that failed
 /// together from trying again together.
 #[must_use]
-pub fn jitter_ms(vip: VipId, node: NodeId, attempt: u64, below: u64) -> u64 {
+pub(crate) fn jitter_ms(vip: VipId, node: NodeId, attempt: u64, below: u64) -> u64 {
     rendezvous(VipId(vip.0 ^ attempt.rotate_left(32)), node) % below
 }

@@ -34,7 +34,7 @@ const REQUEST_TIME_PER_VIP: Duration = Duration::from_micros(200);
 
 /// The grants that this node has from each voter.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Lease {
+pub(crate) struct Lease {
     /// This incarnation of this node.
     incarnation: Incarnation,
     /// Number of the last advert.
@@ -103,7 +103,7 @@ struct VoterState {
 
 /// What an answer has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub(crate) struct News {
     /// It answers a later advert than all earlier answers of this voter.
     pub fresh: bool,
     /// Another advert must follow at once: a session was opened, or voters have granted a VIP in different terms.
@@ -117,13 +117,13 @@ pub struct News {
 impl Lease {
     /// No voter has granted anything to this incarnation yet.
     #[must_use]
-    pub fn new(incarnation: Incarnation) -> Lease {
+    pub(crate) fn new(incarnation: Incarnation) -> Lease {
         Lease { incarnation, ..Lease::default() }
     }
 
     /// Switches to another voter set. `held`: the VIPs that this node owns without the grants of a majority, and
     /// until when it may keep them without grants of the new set.
-    pub fn adopt(&mut self, set: &VoterSet, held: &[(VipId, Instant)], now: Instant) {
+    pub(crate) fn adopt(&mut self, set: &VoterSet, held: &[(VipId, Instant)], now: Instant) {
         let vips: Vec<VipId> = self
             .voters
             .values()
@@ -142,7 +142,7 @@ impl Lease {
     }
 
     /// Asks the voters to let this node resume the sessions of its previous incarnation `run`.
-    pub fn resume_sessions(&mut self, run: Incarnation, sessions: &[(NodeId, u64)]) {
+    pub(crate) fn resume_sessions(&mut self, run: Incarnation, sessions: &[(NodeId, u64)]) {
         self.previous_incarnation = Some(run);
         for (node, session) in sessions {
             if let Some(voter) = self.voters.get_mut(node) {
@@ -152,23 +152,23 @@ impl Lease {
     }
 
     /// Lets this node serve a VIP until then, because the previous incarnation had the lease.
-    pub fn keep_until(&mut self, vip: VipId, until: Instant) {
+    pub(crate) fn keep_until(&mut self, vip: VipId, until: Instant) {
         self.earlier_expiry.insert(vip, until);
     }
 
     /// The incarnation whose session at this voter must be resumed. `None`: none.
     #[must_use]
-    pub fn resumes(&self, voter: NodeId) -> Option<Incarnation> {
+    pub(crate) fn resumes(&self, voter: NodeId) -> Option<Incarnation> {
         self.previous_incarnation.filter(|_| self.voters.get(&voter).is_some_and(|v| v.resumes))
     }
 
     /// The voters at which this node has a session, with its number.
-    pub fn sessions(&self) -> impl Iterator<Item = (NodeId, u64)> {
+    pub(crate) fn sessions(&self) -> impl Iterator<Item = (NodeId, u64)> {
         self.voters.iter().filter(|(_, v)| v.session != 0).map(|(node, v)| (*node, v.session))
     }
 
     /// Sets the VIPs that this node requests or keeps, from the next advert on. Returns those whose grants it gives up.
-    pub fn set_bids(&mut self, bids: &[Bid]) -> Vec<VipId> {
+    pub(crate) fn set_bids(&mut self, bids: &[Bid]) -> Vec<VipId> {
         let mut wanted = Vec::new();
         for bid in bids.iter().filter(|bid| bid.want) {
             // The last advert has omitted a VIP that is new here.
@@ -200,12 +200,12 @@ impl Lease {
 
     /// Returns true if this node owns or requests a VIP.
     #[must_use]
-    pub fn needs_any_vip(&self) -> bool {
+    pub(crate) fn needs_any_vip(&self) -> bool {
         !self.wanted.is_empty()
     }
 
     /// Returns the number for a new advert, and notes when it was sent (H1).
-    pub fn send(&mut self, now: Instant) -> u64 {
+    pub(crate) fn send(&mut self, now: Instant) -> u64 {
         self.seq += 1;
         if self.sent.len() == MAX_SENT {
             self.sent.pop_front();
@@ -235,7 +235,7 @@ impl Lease {
 
     /// Number of this node's session at the voter. 0: none.
     #[must_use]
-    pub fn session(&self, voter: NodeId) -> u64 {
+    pub(crate) fn session(&self, voter: NodeId) -> u64 {
         self.voters.get(&voter).map_or(0, |v| v.session)
     }
 
@@ -243,7 +243,7 @@ impl Lease {
     ///
     /// `known_since`: when the first advert of the voter's incarnation that answers was received. `None`: no advert
     /// of it has been received.
-    pub fn answer(
+    pub(crate) fn answer(
         &mut self,
         from: NodeId,
         answer: &Answer,
@@ -300,7 +300,7 @@ impl Lease {
 
     /// Until when this node may serve the VIP (H3). `None`: it may not.
     #[must_use]
-    pub fn expiry(&self, vip: VipId, now: Instant) -> Option<Instant> {
+    pub(crate) fn expiry(&self, vip: VipId, now: Instant) -> Option<Instant> {
         let quorum_expiry = self.quorum_expiry(self.grants(vip, now).map(|(_, until)| until));
         let earlier_expiry = self.earlier_expiry.get(&vip).copied().filter(|until| *until > now);
         quorum_expiry.max(earlier_expiry)
@@ -309,7 +309,7 @@ impl Lease {
     /// Until when this node may serve all VIPs that it requests or owns: the lease of each one lasts at least until
     /// then.
     #[must_use]
-    pub fn common_expiry(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn common_expiry(&self, now: Instant) -> Option<Instant> {
         let grants_all = |voter: &&VoterState| {
             voter.until > now && voter.last_verdicts.is_some() && voter.granted == self.wanted.len()
         };
@@ -332,7 +332,7 @@ impl Lease {
     /// The term in which this node may begin to serve the VIP: a majority has granted the VIP in exactly this term.
     /// `None`: there is none.
     #[must_use]
-    pub fn opening_term(&self, vip: VipId, now: Instant) -> Option<Term> {
+    pub(crate) fn opening_term(&self, vip: VipId, now: Instant) -> Option<Term> {
         self.majority_term(&self.granted_terms(vip, now))
     }
 
@@ -348,25 +348,25 @@ impl Lease {
 
     /// Returns true if a majority of the voters accepts this node's adverts.
     #[must_use]
-    pub fn in_contact(&self, now: Instant) -> bool {
+    pub(crate) fn in_contact(&self, now: Instant) -> bool {
         self.contacts(now) >= self.quorum.max(1)
     }
 
     /// Until when a majority of the voters accepts this node's adverts. `None`: it does not.
     #[must_use]
-    pub fn contact_expiry(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn contact_expiry(&self, now: Instant) -> Option<Instant> {
         self.quorum_expiry(self.voters.values().map(|voter| voter.until).filter(|until| *until > now))
     }
 
     /// Number of voters that accept this node's adverts.
     #[must_use]
-    pub fn contacts(&self, now: Instant) -> usize {
+    pub(crate) fn contacts(&self, now: Instant) -> usize {
         self.voters.values().filter(|v| v.contact_until() > now).count()
     }
 
     /// The voters that accept this node's adverts, as one bit for each voter.
     #[must_use]
-    pub fn contact_bits(&self, now: Instant) -> u8 {
+    pub(crate) fn contact_bits(&self, now: Instant) -> u8 {
         self.voters.values().fold(0, |bits, voter| bits << 1 | u8::from(voter.contact_until() > now))
     }
 
@@ -374,7 +374,7 @@ impl Lease {
     ///
     /// # Errors
     /// The VIP is not free: the node that holds it, if a voter has named one.
-    pub fn free(&self, vip: VipId, now: Instant) -> Result<(), Option<NodeId>> {
+    pub(crate) fn free(&self, vip: VipId, now: Instant) -> Result<(), Option<NodeId>> {
         let mut free = 0;
         let mut holder = None;
         for (_, seen) in self.verdicts(vip).filter(|(voter, _)| voter.contact_until() > now) {
@@ -387,7 +387,7 @@ impl Lease {
     }
 
     /// Processes a voter's message that the VIP has become free.
-    pub fn freed(&mut self, from: NodeId, vip: VipId, term: Term) {
+    pub(crate) fn freed(&mut self, from: NodeId, vip: VipId, term: Term) {
         let Some(voter) = self.voters.get_mut(&from) else { return };
         // Without an earlier verdict, this node has not asked this voter for the VIP.
         if let Some(seen) = voter.position_of(vip).map(|at| &mut voter.vips[at])
@@ -402,7 +402,7 @@ impl Lease {
     /// Time after which a request without a majority is given up (H6): three round trips to the slowest voter, 20 ms
     /// to 1 s, plus 0.2 ms for each VIP beyond the first one. `vips`: the number of configured VIPs.
     #[must_use]
-    pub fn request_timeout(&self, vips: usize) -> Duration {
+    pub(crate) fn request_timeout(&self, vips: usize) -> Duration {
         let slowest = self.voters.values().map(|v| v.rtt).max().unwrap_or_default();
         let more_vips = u32::try_from(vips.saturating_sub(1)).unwrap_or(u32::MAX);
         (slowest * 3).clamp(MIN_REQUEST_TIMEOUT, Duration::from_secs(1)) + REQUEST_TIME_PER_VIP * more_vips
@@ -410,7 +410,7 @@ impl Lease {
 
     /// The longest lease of all voters.
     #[must_use]
-    pub fn longest(&self) -> Duration {
+    pub(crate) fn longest(&self) -> Duration {
         self.voters.values().map(|voter| voter.lease).max().unwrap_or_default()
     }
 
@@ -420,39 +420,33 @@ impl Lease {
     }
 
     /// The terms that the voters have reported for the VIP.
-    pub fn terms(&self, vip: VipId) -> impl Iterator<Item = Term> {
+    pub(crate) fn terms(&self, vip: VipId) -> impl Iterator<Item = Term> {
         self.verdicts(vip).map(|(_, seen)| seen.term)
     }
 
     /// The lowest term in which a majority of the voters that are in contact can grant the VIP.
     #[must_use]
-    pub fn term_of_majority(&self, vip: VipId, now: Instant) -> Term {
+    pub(crate) fn term_of_majority(&self, vip: VipId, now: Instant) -> Term {
         let in_contact = self.verdicts(vip).filter(|(voter, _)| voter.contact_until() > now);
         terms::of_majority(in_contact.map(|(_, seen)| seen.term), self.quorum)
     }
 
     /// Returns true if the voter refuses this node because another host uses the same key.
     #[must_use]
-    pub fn is_duplicate(&self, voter: NodeId) -> bool {
+    pub(crate) fn is_duplicate(&self, voter: NodeId) -> bool {
         let refusal = self.voters.get(&voter).and_then(|voter| voter.refusal);
         matches!(refusal, Some(Refusal::DuplicateId { .. }))
     }
 
     /// A voter whose last answer was [`Refusal::TWO_HOSTS`], however long ago.
     #[must_use]
-    pub fn copy_reporter(&self) -> Option<NodeId> {
+    pub(crate) fn copy_reporter(&self) -> Option<NodeId> {
         self.voters.iter().find(|(_, voter)| voter.refusal == Some(Refusal::TWO_HOSTS)).map(|(node, _)| *node)
-    }
-
-    /// The voters that refuse this node's adverts, and why.
-    #[must_use]
-    pub fn refusals(&self) -> Vec<(NodeId, Refusal)> {
-        self.voters.iter().filter_map(|(node, v)| Some((*node, v.refusal?))).collect()
     }
 
     /// Last round trip time to the voter. `None`: it has not answered yet.
     #[must_use]
-    pub fn rtt(&self, voter: NodeId) -> Option<Duration> {
+    pub(crate) fn rtt(&self, voter: NodeId) -> Option<Duration> {
         self.voters.get(&voter).filter(|v| v.answered > 0).map(|v| v.rtt)
     }
 

@@ -7,16 +7,16 @@
 //! docs/development/protocol.md has the proof.
 
 mod attendance;
-pub mod candidacy;
+pub(crate) mod candidacy;
 pub(crate) mod jitter;
-pub mod lease;
+pub(crate) mod lease;
 mod names;
 pub mod owner;
 pub mod peers;
 pub(crate) mod seats;
 pub(crate) mod succession;
 pub mod terms;
-pub mod voter;
+pub(crate) mod voter;
 pub(crate) mod voter_change;
 pub mod voters;
 
@@ -88,7 +88,7 @@ pub(crate) struct Election {
 }
 
 impl Election {
-    pub fn new(config: &Config, voters: Option<VoterSet>, now: Instant) -> Election {
+    pub(crate) fn new(config: &Config, voters: Option<VoterSet>, now: Instant) -> Election {
         let (me, ceiling) = (config.record.node, Ceiling::new(config.first_term, config.record.generation));
         Election {
             me,
@@ -119,68 +119,68 @@ impl Election {
         }
     }
 
-    pub fn reconfigure(&mut self, config: &Config) {
+    pub(crate) fn reconfigure(&mut self, config: &Config) {
         self.name.clone_from(&config.record.name);
         self.role = config.record.role;
         self.timers = config.timers;
     }
 
     /// The timers by which this node must renew its grants. They differ from its own while new ones are rolled out.
-    pub fn renewal_timers(&self) -> Timers {
+    pub(crate) fn renewal_timers(&self) -> Timers {
         self.lease.shortest().map_or(self.timers, |lease| self.timers.within(lease))
     }
 
     // Other nodes.
 
     /// Whether adverts arrive from the node. Always true for this node.
-    pub fn is_alive(&self, node: NodeId, now: Instant) -> bool {
+    pub(crate) fn is_alive(&self, node: NodeId, now: Instant) -> bool {
         node == self.me || self.alive_peer(node, now).is_some()
     }
 
     /// The peer with this ID, if adverts arrive from it.
-    pub fn alive_peer(&self, node: NodeId, now: Instant) -> Option<&Peer> {
+    pub(crate) fn alive_peer(&self, node: NodeId, now: Instant) -> Option<&Peer> {
         self.peers.get(node).filter(|peer| peer.alive(&self.timers, now))
     }
 
     /// The other members from which adverts arrive, except those that are leaving for good.
-    pub fn active_peers(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
+    pub(crate) fn active_peers(&self, now: Instant) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.peers.iter().filter(move |(_, peer)| !peer.left() && peer.alive(&self.timers, now))
     }
 
     /// The peer with this ID, if its adverts arrive directly or through a voter.
-    pub fn present_peer(&self, node: NodeId, now: Instant) -> Option<&Peer> {
+    pub(crate) fn present_peer(&self, node: NodeId, now: Instant) -> Option<&Peer> {
         self.peers.get(node).filter(|peer| peer.is_present(&self.timers, now))
     }
 
     /// P11: the other one of two voters without a majority, if it runs but is refused.
-    pub fn refused_voter(&self) -> Option<NodeId> {
+    pub(crate) fn refused_voter(&self) -> Option<NodeId> {
         self.voters.other().filter(|other| self.too_old.contains(other))
     }
 
     /// All nodes that receive this node's adverts: every member that has not left.
-    pub fn listeners(&self) -> Vec<NodeId> {
+    pub(crate) fn listeners(&self) -> Vec<NodeId> {
         self.peers.iter().filter(|(_, peer)| !peer.left()).map(|(node, _)| node).collect()
     }
 
     /// Number of the other members in the cluster document, which this node need not have met.
-    pub fn listed_peers(&self) -> usize {
+    pub(crate) fn listed_peers(&self) -> usize {
         self.names.len().saturating_sub(1)
     }
 
     /// Whether messages of this incarnation count for the node, in case two hosts use its key. See [`Peer::speaks`]. Always true for this
     /// node.
-    pub fn speaks(&self, node: NodeId, incarnation: Incarnation, now: Instant) -> bool {
+    pub(crate) fn speaks(&self, node: NodeId, incarnation: Incarnation, now: Instant) -> bool {
         self.peers.get(node).is_none_or(|peer| peer.speaks(incarnation, &self.timers, now))
     }
 
     /// When the node's last advert arrived. `None`: none has arrived yet.
-    pub fn last_advert_at(&self, node: NodeId) -> Option<Instant> {
+    pub(crate) fn last_advert_at(&self, node: NodeId) -> Option<Instant> {
         self.peers.get(node).and_then(Peer::last_advert_at)
     }
 
     /// The other member that has this MAC address, or had it until 10 s ago (C1). A host that has joined again has
     /// several records, of which that of its present node counts.
-    pub fn member_of(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
+    pub(crate) fn member_of(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
         let best = self.peers.iter().filter(|(_, peer)| peer.has_mac(mac)).min_by_key(|(node, peer)| {
             (peer.left(), !peer.is_present(&self.timers, now), !self.voters.is_voter(*node))
         });
@@ -189,7 +189,7 @@ impl Election {
     }
 
     /// Processes a node's report that it no longer receives adverts from some members. It only counts if that node is a voter.
-    pub fn receive_silent(&mut self, from: NodeId, silent: &Silent) {
+    pub(crate) fn receive_silent(&mut self, from: NodeId, silent: &Silent) {
         let quorum = self.voters.set().filter(|set| set.contains(from)).map(VoterSet::quorum);
         if let Some(quorum) = quorum {
             self.peers.silent(from, silent, quorum);
@@ -197,7 +197,7 @@ impl Election {
     }
 
     /// Forgets members that left or failed long ago, if that is due. Voters are never forgotten.
-    pub fn forget_members(&mut self, now: Instant) {
+    pub(crate) fn forget_members(&mut self, now: Instant) {
         if self.next_housekeeping <= now {
             self.next_housekeeping = now + HOUSEKEEPING_INTERVAL;
             let voters = &self.voters;
@@ -206,7 +206,7 @@ impl Election {
     }
 
     /// Updates how often messages of each node are expected. Call it after a change of the voters, the members or this node's pace.
-    pub fn set_paces(&mut self, is_spare: bool, now: Instant) {
+    pub(crate) fn set_paces(&mut self, is_spare: bool, now: Instant) {
         let (voters, votes) = (&self.voters, self.voters.is_voter(self.me));
         let expected = |node| match voters.is_voter(node) {
             false if !votes => Expected::Idle,
@@ -220,17 +220,17 @@ impl Election {
     }
 
     /// Whether adverts arrive from exactly one host with the peer's key, and its record is known.
-    pub fn can_vote(&self, peer: &Peer, now: Instant) -> bool {
+    pub(crate) fn can_vote(&self, peer: &Peer, now: Instant) -> bool {
         peer.alive(&self.timers, now) && peer.record().is_some() && !peer.cloned(now)
     }
 
     /// The longest lease of this node and the voters.
-    pub fn longest_lease(&self) -> Duration {
+    pub(crate) fn longest_lease(&self) -> Duration {
         self.lease.longest().max(self.timers.lease)
     }
 
     /// Notes which members are present and vote now.
-    pub fn take_attendance(&mut self, roster: &Roster, now: Instant) {
+    pub(crate) fn take_attendance(&mut self, roster: &Roster, now: Instant) {
         let members = roster
             .members
             .iter()
@@ -245,7 +245,7 @@ impl Election {
     }
 
     /// The other nodes, for the choice of the next voters.
-    pub fn voter_candidates(&self, now: Instant) -> Vec<VoterCandidate> {
+    pub(crate) fn voter_candidates(&self, now: Instant) -> Vec<VoterCandidate> {
         let candidate = |(node, peer): (NodeId, &Peer)| VoterCandidate {
             node,
             alive: self.can_vote(peer, now),
@@ -256,12 +256,12 @@ impl Election {
     }
 
     /// From when a VIP can get a new owner, after a change of the voters (S3, S4, P1). `None`: not under this voter set.
-    pub fn admits_new_owners_at(&self) -> Option<Instant> {
+    pub(crate) fn admits_new_owners_at(&self) -> Option<Instant> {
         if self.voters.is_preparing() { self.proposer_lost_at() } else { Some(self.no_new_owner_until) }
     }
 
     /// S3: whether the voters grant VIPs as after a Commit, because the only node that could decide that is silent.
-    pub fn has_lost_proposer(&self, now: Instant) -> bool {
+    pub(crate) fn has_lost_proposer(&self, now: Instant) -> bool {
         self.proposer_lost_at().is_some_and(|at| at <= now)
     }
 
@@ -273,18 +273,18 @@ impl Election {
     }
 
     /// Notes that no VIP gets a new owner until all grants of so long a lease have ended (S4, P1).
-    pub fn await_earlier_grants(&mut self, lease: Duration, now: Instant) {
+    pub(crate) fn await_earlier_grants(&mut self, lease: Duration, now: Instant) {
         // The other nodes may learn of the change a little later.
         self.no_new_owner_until = now + Timers::silence_of(lease) + self.timers.advert;
     }
 
     /// This node's bids in its next advert.
-    pub fn bids(&self) -> &Arc<[Bid]> {
+    pub(crate) fn bids(&self) -> &Arc<[Bid]> {
         &self.bids
     }
 
     /// Sets this node's bids, ordered by VIP.
-    pub fn set_bids(&mut self, bids: Vec<Bid>) -> BidChange {
+    pub(crate) fn set_bids(&mut self, bids: Vec<Bid>) -> BidChange {
         if *self.bids == *bids {
             return BidChange::default(); // the old list stays in use, because the same list is cheap to compare and to send
         }

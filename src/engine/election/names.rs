@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 impl Election {
     /// The node's name, or the beginning of its ID if the name is not known.
-    pub fn name_of(&self, node: NodeId) -> String {
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
         if node == self.me {
             return self.name.clone();
         }
@@ -16,14 +16,14 @@ impl Election {
     }
 
     /// Whether [`Election::name_of`] returns this name for the node.
-    pub fn has_name(&self, node: NodeId, name: &str) -> bool {
+    pub(crate) fn has_name(&self, node: NodeId, name: &str) -> bool {
         let record = || self.peers.get(node)?.record().map(|record| &record.name);
         let own = if node == self.me { Some(&self.name) } else { self.names.get(&node).or_else(record) };
         own.is_some_and(|own| own == name)
     }
 
     /// Whether the node is no longer a member, and a member has its name. That is usually the same host.
-    pub fn is_replaced(&self, node: NodeId) -> bool {
+    pub(crate) fn is_replaced(&self, node: NodeId) -> bool {
         if self.is_member(node) {
             return false;
         }
@@ -40,7 +40,7 @@ impl Election {
     }
 
     /// Finds a node by its name or its node ID. A node that has left is found too if no other one has the name.
-    pub fn node_named(&self, name: &str) -> Result<NodeId, String> {
+    pub(crate) fn node_named(&self, name: &str) -> Result<NodeId, String> {
         let id: Option<NodeId> = name.parse().ok();
         // Each snapshot asks for every absent member, so this must not search.
         if let Some(node) = id.filter(|node| self.names.contains_key(node)) {
@@ -77,7 +77,7 @@ impl Election {
     }
 
     /// Whether the node is a witness, which never owns a VIP: it joined as one, or an operator made it one.
-    pub fn is_witness(&self, node: NodeId) -> bool {
+    pub(crate) fn is_witness(&self, node: NodeId) -> bool {
         let role = if node == self.me { Some(self.role) } else { self.peers.role(node) };
         self.voters.is_witness(node) || role == Some(Role::Witness)
     }

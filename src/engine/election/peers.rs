@@ -28,9 +28,9 @@ pub const MAX_PEERS: usize = 128;
 const MAX_FORMER_MACS: usize = 4096;
 
 /// Time for which a node that has left is still listed.
-pub const LEFT_RETENTION: Duration = Duration::from_secs(3600);
+pub(crate) const LEFT_RETENTION: Duration = Duration::from_secs(3600);
 /// Time for which a failed node is still listed. Voters are always listed.
-pub const FAILED_RETENTION: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const FAILED_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 /// How often this node expects an advert or an answer from another one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,7 +50,7 @@ pub(crate) enum Expected {
 
 /// Another node, as this one knows it.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// Its last record from gossip. `None`: there was none yet.
     record: Option<MemberRecord>,
     /// When each of its checks has last recovered outside standby.
@@ -160,7 +160,7 @@ impl LastAdvert {
 
 /// All other nodes that this one knows.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Peers {
+pub(crate) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// Former hardware addresses of nodes, and when each was last in use. A removed node may still answer for a VIP
     /// (C1).
@@ -169,7 +169,7 @@ pub struct Peers {
 
 /// How a received advert relates to earlier ones of its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Receipt {
+pub(crate) enum Receipt {
     /// A new advert that changes nothing.
     Unchanged,
     /// The ranking or the owner of these VIPs may have changed.
@@ -188,7 +188,7 @@ pub enum Receipt {
 
 impl Peers {
     /// Notes a node's record from gossip. Returns false if there are too many nodes.
-    pub fn record(&mut self, record: MemberRecord, now: Instant) -> bool {
+    pub(crate) fn record(&mut self, record: MemberRecord, now: Instant) -> bool {
         let Some(peer) = self.entry(record.node, now) else { return false };
         peer.left_at = record.leaving.then(|| peer.left_at.unwrap_or(now));
         peer.note_recoveries(&record, now);
@@ -202,7 +202,7 @@ impl Peers {
     }
 
     /// Notes the role that the cluster document gives a node that has connected.
-    pub fn connected(&mut self, node: NodeId, role: Role, now: Instant) {
+    pub(crate) fn connected(&mut self, node: NodeId, role: Role, now: Instant) {
         if let Some(peer) = self.entry(node, now) {
             peer.role = Some(role);
         }
@@ -241,7 +241,7 @@ impl Peers {
 
     /// The node's role, if possible by the cluster document. `None`: the node is not known.
     #[must_use]
-    pub fn role(&self, node: NodeId) -> Option<Role> {
+    pub(crate) fn role(&self, node: NodeId) -> Option<Role> {
         let peer = self.peers.get(&node)?;
         peer.role.or(peer.record.as_ref().map(|record| record.role))
     }
@@ -255,13 +255,13 @@ impl Peers {
 
     /// The node that had this hardware address until at most 10 s ago (C1).
     #[must_use]
-    pub fn had(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
+    pub(crate) fn had(&self, mac: MacAddr, now: Instant) -> Option<NodeId> {
         let lately = |(old, _, at): &&(MacAddr, NodeId, Instant)| *old == mac && now.since(*at) < ANSWER_TTL;
         self.former_macs.iter().rfind(lately).map(|(_, node, _)| *node)
     }
 
     /// Processes a node's advert.
-    pub fn advert(&mut self, from: NodeId, advert: &Advert, timers: &Timers, now: Instant) -> Receipt {
+    pub(crate) fn advert(&mut self, from: NodeId, advert: &Advert, timers: &Timers, now: Instant) -> Receipt {
         let Some(peer) = self.entry(from, now) else { return Receipt::Stale };
         let mut receipt = if peer.alive(timers, now) { Receipt::Unchanged } else { Receipt::Returned };
         let mut first_at = now;
@@ -295,7 +295,7 @@ impl Peers {
     }
 
     /// Treats the known one of two hosts with the node's key as new, so that neither counts. See [`Peer::speaks`].
-    pub fn doubt(&mut self, node: NodeId, now: Instant) {
+    pub(crate) fn doubt(&mut self, node: NodeId, now: Instant) {
         if let Some(last_advert) = self.peers.get_mut(&node).and_then(|peer| peer.last_advert.as_mut()) {
             last_advert.first_at = now;
         }
@@ -303,7 +303,7 @@ impl Peers {
 
     /// Processes a voter's message that it no longer receives adverts from some nodes. It only counts for nodes that
     /// rarely send adverts to this one: they have failed once a majority of the voters (`quorum`) has reported them.
-    pub fn silent(&mut self, voter: NodeId, silent: &Silent, quorum: usize) {
+    pub(crate) fn silent(&mut self, voter: NodeId, silent: &Silent, quorum: usize) {
         for (node, incarnation) in &silent.members {
             let idle = self
                 .peers
@@ -323,7 +323,7 @@ impl Peers {
 
     /// Forgets nodes that left or failed long ago, except those for which `keep` returns true. Returns the forgotten
     /// nodes.
-    pub fn forget(&mut self, keep: impl Fn(NodeId) -> bool, now: Instant) -> Vec<NodeId> {
+    pub(crate) fn forget(&mut self, keep: impl Fn(NodeId) -> bool, now: Instant) -> Vec<NodeId> {
         let gone = |peer: &Peer| {
             let silent = now.since(peer.newest().map_or(peer.since, |advert| advert.at));
             silent >= FAILED_RETENTION || peer.left_at.is_some_and(|at| now.since(at) >= LEFT_RETENTION)
@@ -339,7 +339,7 @@ impl Peers {
     }
 
     /// Forgets nodes that were removed from the cluster, but keeps their hardware addresses for a while.
-    pub fn remove(&mut self, nodes: &[NodeId], now: Instant) {
+    pub(crate) fn remove(&mut self, nodes: &[NodeId], now: Instant) {
         for node in nodes {
             let Some(peer) = self.peers.remove(node) else { continue };
             for mac in peer.record.iter().flat_map(|record| &record.macs).chain(peer.sent_macs()) {
@@ -365,7 +365,7 @@ impl Peers {
     }
 
     /// Notes that a node has answered, which also shows that it is alive.
-    pub fn answered(&mut self, from: NodeId, incarnation: Incarnation, now: Instant) {
+    pub(crate) fn answered(&mut self, from: NodeId, incarnation: Incarnation, now: Instant) {
         let last_advert = self.peers.get_mut(&from).and_then(|peer| peer.last_advert.as_mut());
         if let Some(last_advert) = last_advert.filter(|last_advert| last_advert.incarnation == incarnation) {
             last_advert.renew(now);
@@ -374,18 +374,12 @@ impl Peers {
 
     /// Number of known nodes.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.peers.len()
     }
 
-    /// Returns true if no other node is known.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.peers.is_empty()
-    }
-
     /// The nodes that have become alive (true) or have failed (false) since the last call.
-    pub fn transitions(&mut self, timers: &Timers, now: Instant) -> Vec<(NodeId, bool)> {
+    pub(crate) fn transitions(&mut self, timers: &Timers, now: Instant) -> Vec<(NodeId, bool)> {
         let mut changes = Vec::new();
         for (node, peer) in &mut self.peers {
             let alive = peer.is_present(timers, now) && !peer.left();
@@ -408,13 +402,13 @@ impl Peers {
     }
 
     /// All known nodes, by node ID.
-    pub fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
         self.peers.iter().map(|(node, peer)| (*node, peer))
     }
 
     /// `None`: the node is not known.
     #[must_use]
-    pub fn get(&self, node: NodeId) -> Option<&Peer> {
+    pub(crate) fn get(&self, node: NodeId) -> Option<&Peer> {
         self.peers.get(&node)
     }
 }
@@ -461,13 +455,13 @@ impl Peer {
 
     /// When the last advert or answer was received. `None`: none yet.
     #[must_use]
-    pub fn last_advert_at(&self) -> Option<Instant> {
+    pub(crate) fn last_advert_at(&self) -> Option<Instant> {
         self.last_advert.as_ref().map(|h| h.at)
     }
 
     /// Returns true if its adverts arrive, and no majority of the voters misses them.
     #[must_use]
-    pub fn alive(&self, timers: &Timers, now: Instant) -> bool {
+    pub(crate) fn alive(&self, timers: &Timers, now: Instant) -> bool {
         let recent = |last_advert: &LastAdvert| {
             !last_advert.missed_by_majority && now.since(last_advert.at) < self.silent_after(timers)
         };
@@ -476,14 +470,14 @@ impl Peer {
 
     /// Time without an advert after which the node has failed and is no longer a candidate.
     #[must_use]
-    pub fn silent_after(&self, timers: &Timers) -> Duration {
+    pub(crate) fn silent_after(&self, timers: &Timers) -> Duration {
         (timers.silent_after() + self.usual_interval(timers).saturating_sub(timers.advert))
             .max(self.rare_interval() * 3)
     }
 
     /// Time without an advert after which the node is suspect.
     #[must_use]
-    pub fn suspect_after(&self, timers: &Timers) -> Duration {
+    pub(crate) fn suspect_after(&self, timers: &Timers) -> Duration {
         timers.suspect_after().max(self.usual_interval(timers) * 5 / 2).max(self.rare_interval() * 3 / 2)
     }
 
@@ -504,7 +498,7 @@ impl Peer {
 
     /// The voter set that it acts by.
     #[must_use]
-    pub fn voters(&self) -> VoterSetId {
+    pub(crate) fn voters(&self) -> VoterSetId {
         self.last_advert.as_ref().map(|h| h.voters).unwrap_or_default()
     }
 
@@ -515,7 +509,7 @@ impl Peer {
 
     /// Returns true if its last advert says that a check has failed.
     #[must_use]
-    pub fn is_unhealthy(&self) -> bool {
+    pub(crate) fn is_unhealthy(&self) -> bool {
         self.newest().is_some_and(|h| h.unhealthy)
     }
 
@@ -549,13 +543,13 @@ impl Peer {
 
     /// Time for which it remains in hold-down, by its last advert.
     #[must_use]
-    pub fn held_down(&self, now: Instant) -> Duration {
+    pub(crate) fn held_down(&self, now: Instant) -> Duration {
         self.newest().map_or(Duration::ZERO, |h| h.held_down.saturating_sub(now.since(h.at)))
     }
 
     /// When the first advert of this incarnation was received. `None`: it is not known.
     #[must_use]
-    pub fn known_since(&self, incarnation: Incarnation, now: Instant) -> Option<Instant> {
+    pub(crate) fn known_since(&self, incarnation: Incarnation, now: Instant) -> Option<Instant> {
         let known = self.last_advert.as_ref().filter(|known| known.incarnation == incarnation);
         let other =
             self.other_incarnation.filter(|other| other.incarnation == incarnation && now < other.expires);
@@ -569,7 +563,7 @@ impl Peer {
 
     /// Time since the first advert of the incarnation that counts. Zero: there was none yet.
     #[must_use]
-    pub fn known_for(&self, now: Instant) -> Duration {
+    pub(crate) fn known_for(&self, now: Instant) -> Duration {
         self.last_advert.as_ref().map_or(Duration::ZERO, |known| now.since(known.first_at))
     }
 
@@ -577,7 +571,7 @@ impl Peer {
     ///
     /// If two hosts use the node's key, only the one counts that was known for a lease before the other one appeared.
     #[must_use]
-    pub fn speaks(&self, incarnation: Incarnation, timers: &Timers, now: Instant) -> bool {
+    pub(crate) fn speaks(&self, incarnation: Incarnation, timers: &Timers, now: Instant) -> bool {
         let first_at =
             || self.known_since(incarnation, now).zip(self.other_incarnation.map(|other| other.first_at));
         self.cloned_at.is_none_or(|at| now.since(at) >= timers.copy_timeout())
@@ -586,7 +580,7 @@ impl Peer {
 
     /// The incarnation that counts for this node. `None`: no advert was received yet.
     #[must_use]
-    pub fn incarnation(&self) -> Option<Incarnation> {
+    pub(crate) fn incarnation(&self) -> Option<Incarnation> {
         self.last_advert.as_ref().map(|h| h.incarnation)
     }
 
@@ -597,26 +591,26 @@ impl Peer {
 
     /// Returns true if it requests or owns a VIP, by its last advert.
     #[must_use]
-    pub fn needs_any_vip(&self) -> bool {
+    pub(crate) fn needs_any_vip(&self) -> bool {
         self.last_advert.as_ref().is_some_and(|h| h.wants)
     }
 
     /// The bids of its last advert, however old.
     #[must_use]
-    pub fn bids(&self) -> &[Bid] {
+    pub(crate) fn bids(&self) -> &[Bid] {
         self.newest().map_or(&[], |last_advert| &last_advert.bids)
     }
 
     /// The bid for this VIP in its last advert, however old.
     #[must_use]
-    pub fn bid(&self, vip: VipId) -> Option<&Bid> {
+    pub(crate) fn bid(&self, vip: VipId) -> Option<&Bid> {
         let bids = self.bids();
         bids.binary_search_by_key(&vip, |bid| bid.vip).ok().map(|at| &bids[at])
     }
 
     /// The last record that the node published. `None`: there was none yet.
     #[must_use]
-    pub fn record(&self) -> Option<&MemberRecord> {
+    pub(crate) fn record(&self) -> Option<&MemberRecord> {
         self.record.as_ref()
     }
 
@@ -644,25 +638,25 @@ impl Peer {
 
     /// When its state or its health last changed.
     #[must_use]
-    pub fn changed_at(&self) -> Instant {
+    pub(crate) fn changed_at(&self) -> Instant {
         self.changed_at
     }
 
     /// Returns true if it has left the cluster for good.
     #[must_use]
-    pub fn left(&self) -> bool {
+    pub(crate) fn left(&self) -> bool {
         self.left_at.is_some()
     }
 
     /// Returns true if two hosts have used its key within the last 10 s.
     #[must_use]
-    pub fn cloned(&self, now: Instant) -> bool {
+    pub(crate) fn cloned(&self, now: Instant) -> bool {
         self.cloned_at.is_some_and(|at| now.since(at) < Duration::from_secs(10))
     }
 
     /// The term in which it owns the VIP, by its last advert. `None`: it does not own the VIP, or has failed.
     #[must_use]
-    pub fn holds(&self, vip: VipId, timers: &Timers, now: Instant) -> Option<Term> {
+    pub(crate) fn holds(&self, vip: VipId, timers: &Timers, now: Instant) -> Option<Term> {
         self.bid(vip).filter(|_| self.is_present(timers, now))?.holds
     }
 }

@@ -73,7 +73,7 @@ pub(crate) struct Seats {
 }
 
 impl Seats {
-    pub fn seat(&self, node: NodeId) -> Seat {
+    pub(crate) fn seat(&self, node: NodeId) -> Seat {
         let id = ShortId::of(node);
         let is_owed = self.owed.contains(&id);
         if self.votes(node) {
@@ -92,83 +92,83 @@ impl Seats {
     }
 
     /// The voters, the most senior one first.
-    pub fn voters(&self) -> &[NodeId] {
+    pub(crate) fn voters(&self) -> &[NodeId] {
         &self.voters
     }
 
-    pub fn votes(&self, node: NodeId) -> bool {
+    pub(crate) fn votes(&self, node: NodeId) -> bool {
         self.voters.contains(&node)
     }
 
     /// Whether the node has a vote, or may get one.
-    pub fn may_vote(&self, node: NodeId) -> bool {
+    pub(crate) fn may_vote(&self, node: NodeId) -> bool {
         !matches!(self.seat(node), Seat::Excluded | Seat::Removed(_))
     }
 
     /// Number of voters that are a majority.
-    pub fn quorum(&self) -> usize {
+    pub(crate) fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
     /// Whether there are two voters that need no majority.
-    pub fn is_guarded_pair(&self) -> bool {
+    pub(crate) fn is_guarded_pair(&self) -> bool {
         self.voters.len() == 2 && !self.is_strict
     }
 
     /// Whether three or more members are expected, so that two voters keep their majority (F8).
-    pub fn is_group(&self) -> bool {
+    pub(crate) fn is_group(&self) -> bool {
         self.expected_members >= Some(3)
     }
 
     /// Lower for a member that has lost its vote earlier. `None`: it is neither [`Seat::Owed`] nor [`Seat::Returned`].
-    pub fn owed_turn(&self, node: NodeId) -> Option<usize> {
+    pub(crate) fn owed_turn(&self, node: NodeId) -> Option<usize> {
         self.owed.iter().position(|id| *id == ShortId::of(node))
     }
 
     /// Whether an operator has made the member a voter.
-    pub fn is_named(&self, node: NodeId) -> bool {
+    pub(crate) fn is_named(&self, node: NodeId) -> bool {
         self.choices.get(&ShortId::of(node)) == Some(&Choice::Named)
     }
 
     /// Whether an operator has chosen the voters with a release that could not name single ones.
-    pub fn is_chosen_as_a_whole(&self) -> bool {
+    pub(crate) fn is_chosen_as_a_whole(&self) -> bool {
         self.is_chosen_as_a_whole
     }
 
     /// Whether an operator has made the member a witness. It stays one without a vote.
-    pub fn is_witness(&self, node: NodeId) -> bool {
+    pub(crate) fn is_witness(&self, node: NodeId) -> bool {
         self.witnesses.contains(&ShortId::of(node))
     }
 
-    pub fn removed(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn removed(&self) -> impl Iterator<Item = NodeId> {
         self.removed.iter().map(|(node, _)| *node)
     }
 
     // Changes.
 
     /// The base of the next version.
-    pub fn successor(&self) -> Seats {
+    pub(crate) fn successor(&self) -> Seats {
         Seats { step: Step::Plain, is_chosen_as_a_whole: false, ..self.clone() }
     }
 
     /// The new voter is the least senior one, or comes just before `junior`.
-    pub fn give_vote(&mut self, node: NodeId, junior: Option<NodeId>) {
+    pub(crate) fn give_vote(&mut self, node: NodeId, junior: Option<NodeId>) {
         self.take_vote(node);
         let place = self.voters.iter().position(|voter| Some(*voter) == junior);
         self.voters.insert(place.unwrap_or(self.voters.len()), node);
     }
 
-    pub fn take_vote(&mut self, node: NodeId) {
+    pub(crate) fn take_vote(&mut self, node: NodeId) {
         self.voters.retain(|voter| *voter != node);
     }
 
     /// Only these nodes vote, the most senior one first.
-    pub fn set_voters(&mut self, voters: &[NodeId]) {
+    pub(crate) fn set_voters(&mut self, voters: &[NodeId]) {
         self.voters = voters.to_vec();
     }
 
     /// A member that is owed its vote comes after all others that are.
-    pub fn set_owed(&mut self, node: NodeId, is_owed: bool) {
+    pub(crate) fn set_owed(&mut self, node: NodeId, is_owed: bool) {
         let id = ShortId::of(node);
         self.owed.retain(|other| *other != id);
         if is_owed {
@@ -176,7 +176,7 @@ impl Seats {
         }
     }
 
-    pub fn set_witness(&mut self, node: NodeId, is_witness: bool) {
+    pub(crate) fn set_witness(&mut self, node: NodeId, is_witness: bool) {
         if is_witness {
             self.witnesses.insert(ShortId::of(node));
         } else {
@@ -184,17 +184,17 @@ impl Seats {
         }
     }
 
-    pub fn name(&mut self, node: NodeId) {
+    pub(crate) fn name(&mut self, node: NodeId) {
         self.choices.insert(ShortId::of(node), Choice::Named);
     }
 
-    pub fn exclude(&mut self, node: NodeId) {
+    pub(crate) fn exclude(&mut self, node: NodeId) {
         self.vacate(node);
         self.choices.insert(ShortId::of(node), Choice::Excluded);
     }
 
     /// Also decides whether a cluster with `forget_after` is meant as a pair.
-    pub fn expect(&mut self, members: u8) {
+    pub(crate) fn expect(&mut self, members: u8) {
         self.expected_members = Some(members);
         if self.intended_size.is_some() {
             self.intended_size = Some(if members == 2 { IntendedSize::Pair } else { IntendedSize::Larger });
@@ -202,12 +202,12 @@ impl Seats {
     }
 
     /// No member is named or excluded any longer.
-    pub fn drop_choices(&mut self) {
+    pub(crate) fn drop_choices(&mut self) {
         self.choices.clear();
     }
 
     /// Takes the member's vote, and all else that the seats say about it.
-    pub fn vacate(&mut self, node: NodeId) {
+    pub(crate) fn vacate(&mut self, node: NodeId) {
         self.take_vote(node);
         self.set_owed(node, false);
         self.set_witness(node, false);
@@ -215,7 +215,7 @@ impl Seats {
     }
 
     /// Removes a member from the cluster, unless it is removed already. An operator's choice of it stays until it is vacated.
-    pub fn remove(&mut self, node: NodeId, removal: Removal) {
+    pub(crate) fn remove(&mut self, node: NodeId, removal: Removal) {
         if !matches!(self.seat(node), Seat::Removed(_)) {
             self.take_vote(node);
             self.set_witness(node, false);

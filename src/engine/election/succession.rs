@@ -50,7 +50,7 @@ pub(crate) struct Member {
 
 impl Member {
     /// A member without any problem.
-    pub fn steady(node: NodeId, is_witness: bool) -> Member {
+    pub(crate) fn steady(node: NodeId, is_witness: bool) -> Member {
         Member { node, presence: Presence::Steady, is_witness, is_proven: true, stores: true }
     }
 
@@ -95,7 +95,7 @@ pub(crate) struct Yield {
 
 impl Roster {
     /// The next voter set that needs neither an operator nor a stopping daemon. `None`: the voters stay.
-    pub fn next(&self, seats: &Seats) -> Option<Seats> {
+    pub(crate) fn next(&self, seats: &Seats) -> Option<Seats> {
         if self.voters(seats).any(|voter| voter.presence == Presence::Stopping) {
             return None;
         }
@@ -111,7 +111,7 @@ impl Roster {
     }
 
     /// F6: whether two voters do without a majority until a third host returns.
-    pub fn has_fallen_back(&self, seats: &Seats) -> bool {
+    pub(crate) fn has_fallen_back(&self, seats: &Seats) -> bool {
         self.falls_back && seats.is_guarded_pair() && self.is_pair_passing(seats)
     }
 
@@ -170,7 +170,7 @@ impl Roster {
     }
 
     /// F2: the way to voters that have a majority without the stopping ones. `None`: none is needed, or there is none.
-    pub fn yield_plan(&self, seats: &Seats) -> Option<Yield> {
+    pub(crate) fn yield_plan(&self, seats: &Seats) -> Option<Yield> {
         // F6: one of the pair serves and decides alone.
         let is_last_of_pair =
             self.has_fallen_back(seats) && !self.has_running(seats, 1) && !self.other_may_serve;
@@ -218,7 +218,7 @@ impl Roster {
     }
 
     /// The seats after an operator's change (F5).
-    pub fn with_change(&self, seats: &Seats, change: &VoterChange) -> Seats {
+    pub(crate) fn with_change(&self, seats: &Seats, change: &VoterChange) -> Seats {
         let mut next = seats.successor();
         for voter in self.voters(seats).filter(|voter| change.takes_vote_of(voter.node)) {
             next = self.without_absent(&next, voter);
@@ -325,11 +325,11 @@ impl Roster {
         self.voters(seats).filter(|voter| voter.decides()).count() >= seats.quorum()
     }
 
-    pub fn member(&self, node: NodeId) -> Option<&Member> {
+    pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|member| member.node == node)
     }
 
-    pub fn voters(&self, seats: &Seats) -> impl Iterator<Item = &Member> {
+    pub(crate) fn voters(&self, seats: &Seats) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| seats.votes(member.node))
     }
 

@@ -69,20 +69,20 @@ pub(crate) struct Ceiling {
 
 impl Ceiling {
     /// `first_term`: `None` if the node stores no ceiling. Terms then begin at the number of this start.
-    pub fn new(first_term: Option<Term>, generation: u64) -> Ceiling {
+    pub(crate) fn new(first_term: Option<Term>, generation: u64) -> Ceiling {
         let first = first_term.unwrap_or(Term::first(generation));
         Ceiling { first, highest: first, stored: first_term }
     }
 
     /// Notes a term that is in use, or may be soon.
-    pub fn note(&mut self, term: Term) {
+    pub(crate) fn note(&mut self, term: Term) {
         if self.stored.is_some() {
             self.highest = self.highest.max(term);
         }
     }
 
     /// Returns a new ceiling if it must be stored. That happens at the start, and then once in a thousand terms.
-    pub fn take_new(&mut self) -> Option<Term> {
+    pub(crate) fn take_new(&mut self) -> Option<Term> {
         let ceiling = Term::first(self.highest.0 / 1000 + CEILING_LEAD_S);
         let stored = self.stored.as_mut().filter(|stored| **stored < ceiling)?;
         *stored = ceiling;

@@ -25,7 +25,7 @@ const MAX_KNOWN_VIPS: usize = 4096;
 
 /// What this voter has granted, and to which nodes.
 #[derive(Clone, Debug, Serialize)]
-pub struct Voter {
+pub(crate) struct Voter {
     incarnation: Incarnation,
     /// Term of a VIP that this incarnation has not granted yet.
     first_term: Term,
@@ -100,7 +100,7 @@ struct GrantRecord {
 
 /// What a voter needs to know, beside its own records, to decide on an advert.
 #[derive(Debug)]
-pub struct Rules {
+pub(crate) struct Rules {
     /// The voter set that this node acts by.
     pub stamp: VoterSetId,
     /// This node votes.
@@ -117,7 +117,7 @@ pub struct Rules {
 
 /// What has ended because a node's adverts no longer arrive.
 #[derive(Debug)]
-pub struct Expired {
+pub(crate) struct Expired {
     /// The nodes whose sessions have expired, with their incarnations.
     pub sessions: Vec<(NodeId, Incarnation)>,
     /// The VIPs that have become free, with their last terms.
@@ -127,7 +127,7 @@ pub struct Expired {
 impl Voter {
     /// `earlier`: the lease that this node's previous incarnation may have granted. Zero if there was none.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         incarnation: Incarnation,
         first_term: Term,
         timers: Timers,
@@ -152,37 +152,37 @@ impl Voter {
 
     /// S4: starts the time in which VIPs are granted only to their present owners. `lease`: the longest lease of all
     /// nodes.
-    pub fn commit(&mut self, lease: Duration, now: Instant) {
+    pub(crate) fn commit(&mut self, lease: Duration, now: Instant) {
         self.holders_only_until = now + Timers::silence_of(lease);
     }
 
     /// S5: grants nothing until everything that the lost voters have granted has ended. `lease`: the longest lease of
     /// all nodes.
-    pub fn recover(&mut self, lease: Duration, now: Instant) {
+    pub(crate) fn recover(&mut self, lease: Duration, now: Instant) {
         self.grant_nothing_until(now + Timers::silence_of(lease));
     }
 
     /// Refuses all adverts at least until then. Earlier grants last until they expire.
-    pub fn grant_nothing_until(&mut self, until: Instant) {
+    pub(crate) fn grant_nothing_until(&mut self, until: Instant) {
         (self.silent_until, self.awake) = (self.silent_until.max(until), false);
     }
 
     /// When the next session expires, or the next restriction of grants ends.
     #[must_use]
-    pub fn deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let silence = [self.silent_until, self.holders_only_until].into_iter().filter(|end| now < *end).min();
         self.sessions.values().map(|s| s.expires).chain(silence).min()
     }
 
     /// Returns true once, when this voter may begin to grant VIPs.
-    pub fn begins_to_grant(&mut self, now: Instant) -> bool {
+    pub(crate) fn begins_to_grant(&mut self, now: Instant) -> bool {
         let begins = !self.awake && now >= self.silent_until;
         self.awake |= begins;
         begins
     }
 
     /// V4: removes expired sessions and their grants.
-    pub fn expire(&mut self, now: Instant) -> Expired {
+    pub(crate) fn expire(&mut self, now: Instant) -> Expired {
         let over = |(node, session): (&NodeId, &Session)| {
             (session.expires <= now).then_some((*node, session.incarnation))
         };
@@ -197,26 +197,26 @@ impl Voter {
 
     /// The highest term in which this voter has granted any VIP.
     #[must_use]
-    pub fn highest_term(&self) -> Term {
+    pub(crate) fn highest_term(&self) -> Term {
         self.highest_term
     }
 
     /// Returns true if any incarnation of the node has a session.
     #[must_use]
-    pub fn has_session(&self, node: NodeId) -> bool {
+    pub(crate) fn has_session(&self, node: NodeId) -> bool {
         self.sessions.contains_key(&node)
     }
 
     /// The last verdicts that this voter sent to the node.
     #[must_use]
-    pub fn last_verdicts(&self, node: NodeId) -> Option<Arc<[Verdict]>> {
+    pub(crate) fn last_verdicts(&self, node: NodeId) -> Option<Arc<[Verdict]>> {
         self.last_decision(node).map(|last| last.verdicts.clone())
     }
 
     /// Decides on an advert. Returns the answer, and the VIPs that the sender has released.
     ///
     /// There is no answer if the advert is not newer than the last accepted one.
-    pub fn advert(
+    pub(crate) fn advert(
         &mut self,
         from: NodeId,
         advert: &Advert,

@@ -62,7 +62,7 @@ pub struct Voters {
 
 /// What a node knows of another one when it proposes the next version.
 #[derive(Clone, Copy, Debug)]
-pub struct VoterCandidate {
+pub(crate) struct VoterCandidate {
     /// The node's ID.
     pub node: NodeId,
     /// It sends adverts.
@@ -99,19 +99,19 @@ impl Voters {
 
     /// Returns true while a [`Step::Prepare`] waits to be confirmed.
     #[must_use]
-    pub fn is_preparing(&self) -> bool {
+    pub(crate) fn is_preparing(&self) -> bool {
         self.prepared.is_some() || self.step() == Step::Prepare
     }
 
     /// The longest lease that any voter may have granted before this version. `own`: this node's lease.
     #[must_use]
-    pub fn longest_lease(&self, own: Duration) -> Duration {
+    pub(crate) fn longest_lease(&self, own: Duration) -> Duration {
         own.max(self.set().map_or(Duration::ZERO, |set| Duration::from_micros(set.lease_us)))
     }
 
     /// The voter set that this node acts by. `None`: it has not received one yet.
     #[must_use]
-    pub fn set(&self) -> Option<&VoterSet> {
+    pub(crate) fn set(&self) -> Option<&VoterSet> {
         self.current.as_ref()
     }
 
@@ -122,31 +122,31 @@ impl Voters {
 
     /// Version and digest of [`Voters::set`]. If there is none, the version is 0.
     #[must_use]
-    pub fn stamp(&self) -> VoterSetId {
+    pub(crate) fn stamp(&self) -> VoterSetId {
         self.stamp
     }
 
     /// When this node began to act by [`Voters::set`].
     #[must_use]
-    pub fn adopted_at(&self) -> Instant {
+    pub(crate) fn adopted_at(&self) -> Instant {
         self.adopted_at
     }
 
     /// Returns true if the node's grants count.
     #[must_use]
-    pub fn is_voter(&self, node: NodeId) -> bool {
+    pub(crate) fn is_voter(&self, node: NodeId) -> bool {
         self.set().is_some_and(|set| set.contains(node))
     }
 
     /// The step of [`Voters::set`]. Without a set: [`Step::Plain`].
     #[must_use]
-    pub fn step(&self) -> Step {
+    pub(crate) fn step(&self) -> Step {
         self.set().map_or(Step::Plain, |set| set.step)
     }
 
     /// How owners are decided with this number of voters.
     #[must_use]
-    pub fn mode(&self) -> Mode {
+    pub(crate) fn mode(&self) -> Mode {
         match self.set() {
             None => Mode::Joining,
             Some(set) if set.step == Step::Prepare || set.is_guarded_pair() => Mode::TwoNode,
@@ -163,13 +163,13 @@ impl Voters {
 
     /// Returns true if the node was removed from the cluster.
     #[must_use]
-    pub fn is_removed(&self, node: NodeId) -> bool {
+    pub(crate) fn is_removed(&self, node: NodeId) -> bool {
         self.set().is_some_and(|set| set.removed.contains(&node))
     }
 
     /// Description of the operator's change that is under way.
     #[must_use]
-    pub fn pending_change(&self) -> Option<&str> {
+    pub(crate) fn pending_change(&self) -> Option<&str> {
         self.pending_change.as_ref().map(|pending_change| pending_change.text.as_str())
     }
 
@@ -181,7 +181,7 @@ impl Voters {
     }
 
     /// Notes that the operator's change removes this node because it is absent.
-    pub fn remove_unless_it_returns(&mut self, node: NodeId) {
+    pub(crate) fn remove_unless_it_returns(&mut self, node: NodeId) {
         self.pending_change.iter_mut().for_each(|pending| pending.absent = Some(node));
     }
 
@@ -213,13 +213,13 @@ impl Voters {
 
     /// Why the operator's last change was given up. `None`: it was not.
     #[must_use]
-    pub fn canceled(&self) -> Option<&str> {
+    pub(crate) fn canceled(&self) -> Option<&str> {
         self.canceled.as_deref()
     }
 
     /// Returns true if this node is one of the two voters that must confirm the present [`Step::Prepare`].
     #[must_use]
-    pub fn confirms(&self) -> bool {
+    pub(crate) fn confirms(&self) -> bool {
         self.set().is_some_and(|set| set.confirm.contains(&self.me))
     }
 
@@ -232,14 +232,14 @@ impl Voters {
     /// The other one of two voters that decide without a majority. `None`: there is a majority, or this node is no
     /// voter.
     #[must_use]
-    pub fn other(&self) -> Option<NodeId> {
+    pub(crate) fn other(&self) -> Option<NodeId> {
         let set = self.set().filter(|set| set.is_guarded_pair() && set.contains(self.me))?;
         set.voters.iter().copied().find(|node| *node != self.me)
     }
 
     /// Returns true if a node that acts by the version `stamp` has an older one than this node.
     #[must_use]
-    pub fn is_newer_than(&self, stamp: VoterSetId) -> bool {
+    pub(crate) fn is_newer_than(&self, stamp: VoterSetId) -> bool {
         let newest = self.prepared.as_ref().map_or(self.stamp, VoterSet::stamp);
         newest.version >= stamp.version && newest != stamp
     }
@@ -248,7 +248,7 @@ impl Voters {
     ///
     /// It usually is newer than the last one. After a split, a version that others have decided can also replace one that this node has
     /// decided alone.
-    pub fn adopt(&mut self, set: VoterSet, now: Instant) -> bool {
+    pub(crate) fn adopt(&mut self, set: VoterSet, now: Instant) -> bool {
         let stamp = set.stamp();
         if !set.is_sound() {
             return false;
@@ -268,7 +268,7 @@ impl Voters {
 
     /// Acts by this node's own Prepare once the others have confirmed it, so that an owner keeps its VIP until Commit. Returns true if
     /// that begins now.
-    pub fn follow_prepare(&mut self, others: &[VoterCandidate], now: Instant) -> bool {
+    pub(crate) fn follow_prepare(&mut self, others: &[VoterCandidate], now: Instant) -> bool {
         let confirmed =
             self.prepared.as_ref().filter(|prepare| self.confirmed(prepare, prepare.stamp(), others));
         confirmed.cloned().map(|prepare| self.act_by(prepare, now)).is_some()
@@ -294,7 +294,7 @@ impl Voters {
     /// that are alive. If several nodes do it, for example because some do not see each other, no harm is done. A node that `leaves` comes
     /// last, because the others send it fewer adverts, so it does not know who is alive.
     #[must_use]
-    pub fn is_responsible(&self, leaves: bool, others: &[VoterCandidate]) -> bool {
+    pub(crate) fn is_responsible(&self, leaves: bool, others: &[VoterCandidate]) -> bool {
         let prepare = self.prepared.as_ref().or(self.set().filter(|set| set.step == Step::Prepare));
         if let Some(prepare) = prepare {
             return self.leads(prepare);

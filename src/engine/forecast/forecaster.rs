@@ -21,12 +21,12 @@ pub(crate) struct Forecaster<'a> {
 }
 
 impl<'a> Forecaster<'a> {
-    pub fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> Forecaster<'a> {
+    pub(crate) fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> Forecaster<'a> {
         Forecaster { view, vips, routers }
     }
 
     /// Which node would own each VIP if these nodes failed.
-    pub fn without(&self, down: &[NodeId]) -> Forecast {
+    pub(crate) fn without(&self, down: &[NodeId]) -> Forecast {
         let view = self.view;
         let [crash, stop] = self.outlooks(down);
         let mut forecast =
@@ -53,7 +53,7 @@ impl<'a> Forecaster<'a> {
     }
 
     /// Adds what the loss of each single node would do. `rows`: the VIPs, and then the virtual routers.
-    pub fn complete(&self, rows: &mut [control::Vip]) {
+    pub(crate) fn complete(&self, rows: &mut [control::Vip]) {
         let view = self.view;
         let nodes = self.staying_nodes();
         let losses: Losses = nodes.iter().map(|node| (*node, self.outlooks(&[*node]))).collect();
@@ -164,7 +164,7 @@ impl<'a> Forecaster<'a> {
     }
 
     /// The name of a virtual router of which this node is the master, and none of whose known backups could take over.
-    pub fn router_without_successor(&self) -> Option<&'a str> {
+    pub(crate) fn router_without_successor(&self) -> Option<&'a str> {
         let view = self.view;
         let outlook = Outlook::present(view);
         let mut led = self.routers.iter().filter(|router| router.leads());
@@ -173,7 +173,7 @@ impl<'a> Forecaster<'a> {
     }
 
     /// Whether each voter is needed for a majority, although the members and the configuration would allow better.
-    pub fn lacks_voters(&self) -> bool {
+    pub(crate) fn lacks_voters(&self) -> bool {
         let election = self.view.election;
         let Some(set) = election.voters.set() else { return false };
         let (nodes, config) = (self.staying_nodes(), &self.view.node.config);

@@ -52,7 +52,7 @@ pub(crate) struct Outlook<'a> {
 }
 
 impl<'a> Outlook<'a> {
-    pub fn new(view: &'a View<'a>, lost: &[NodeId], loss: Loss) -> Outlook<'a> {
+    pub(crate) fn new(view: &'a View<'a>, lost: &[NodeId], loss: Loss) -> Outlook<'a> {
         let mut outlook = Outlook { view, lost: lost.to_vec(), loss, voters: Vec::new() };
         let voters = view.election.voters.set().into_iter().flat_map(|set| &set.voters);
         outlook.voters = voters.copied().filter(|voter| outlook.remains(*voter)).collect();
@@ -60,29 +60,29 @@ impl<'a> Outlook<'a> {
     }
 
     /// The cluster as it is, for a switchover.
-    pub fn present(view: &'a View<'a>) -> Outlook<'a> {
+    pub(crate) fn present(view: &'a View<'a>) -> Outlook<'a> {
         Outlook::new(view, &[], Loss::Stop)
     }
 
     /// Number of voters that would be left.
-    pub fn voters(&self) -> usize {
+    pub(crate) fn voters(&self) -> usize {
         self.voters.len()
     }
 
     /// Number of voters that an owner needs.
-    pub fn needed(&self) -> usize {
+    pub(crate) fn needed(&self) -> usize {
         match self.view.election.voters.mode() {
             Mode::TwoNode => 1,
             _ => self.view.election.voters.set().map_or(usize::MAX, VoterSet::quorum),
         }
     }
 
-    pub fn has_majority(&self) -> bool {
+    pub(crate) fn has_majority(&self) -> bool {
         self.voters() >= self.needed()
     }
 
     /// The host that would answer the clients.
-    pub fn server(&self, served: Served) -> Server {
+    pub(crate) fn server(&self, served: Served) -> Server {
         let tracks = match served {
             Served::Vip(vip) => vip.config().tracks(),
             Served::Router(router) => router.tracks(),
@@ -117,7 +117,7 @@ impl<'a> Outlook<'a> {
     }
 
     /// The host that would take over from the present owner.
-    pub fn next(&self, served: Served) -> Server {
+    pub(crate) fn next(&self, served: Served) -> Server {
         let (view, owner) = (self.view, served.owner(self.view));
         match served {
             Served::Vip(vip) => {
@@ -145,13 +145,18 @@ impl<'a> Outlook<'a> {
 
     /// The node that would take over from the owner. `None`: there is none, or it would not serve the VIP. `ready`: only one
     /// that could own it at once.
-    pub fn successor(&self, ranking: &Ranking, ready: bool) -> Option<NodeId> {
+    pub(crate) fn successor(&self, ranking: &Ranking, ready: bool) -> Option<NodeId> {
         let owner = ranking.owner().map(|owner| owner.node);
         Some(self.first_without(owner, ranking, ready)?.node)
     }
 
     /// The same, for any node that gives way.
-    pub fn first_without(&self, node: Option<NodeId>, ranking: &Ranking, ready: bool) -> Option<Place> {
+    pub(crate) fn first_without(
+        &self,
+        node: Option<NodeId>,
+        ranking: &Ranking,
+        ready: bool,
+    ) -> Option<Place> {
         for place in &ranking.without(|other| Some(other) == node || self.lost.contains(&other)) {
             // The operator's weights can put a dead node first. It takes a free VIP even if it accepts no handover.
             if place.health.service() == Service::Dead && self.could_take_over(place, false) {
@@ -165,7 +170,11 @@ impl<'a> Outlook<'a> {
     }
 
     /// The nodes that could take the VIP over and serve it, the best first.
-    pub fn candidates<'r>(&self, ranking: &'r Ranking, ready: bool) -> impl Iterator<Item = &'r Place> {
+    pub(crate) fn candidates<'r>(
+        &self,
+        ranking: &'r Ranking,
+        ready: bool,
+    ) -> impl Iterator<Item = &'r Place> {
         ranking
             .places()
             .iter()
@@ -196,7 +205,7 @@ impl<'a> Outlook<'a> {
 }
 
 impl Served<'_> {
-    pub fn owner(self, view: &View) -> Server {
+    pub(crate) fn owner(self, view: &View) -> Server {
         match self {
             Served::Vip(vip) => {
                 vip.owner_and_term(view).map_or(Server::Nobody, |(node, _)| Server::Node(node))
@@ -212,7 +221,7 @@ impl Served<'_> {
     }
 
     /// Whether the configuration lets the node serve the addresses.
-    pub fn allows(self, node: NodeId, view: &View) -> bool {
+    pub(crate) fn allows(self, node: NodeId, view: &View) -> bool {
         match self {
             Served::Vip(vip) => vip.fitness(view).allows(node),
             Served::Router(router) => view.of(node).router(router.id()).is_some(),
@@ -222,7 +231,7 @@ impl Served<'_> {
 
 impl Server {
     /// `None`: there is no server, or it is not known.
-    pub fn name(self, view: &View) -> Option<String> {
+    pub(crate) fn name(self, view: &View) -> Option<String> {
         match self {
             Server::Node(node) => Some(view.name_of(node)),
             Server::Outsider(address) => Some(address.to_string()),

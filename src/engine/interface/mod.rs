@@ -5,10 +5,10 @@
 //! configuration, the inputs and their times repeats every decision, and a simulation can take the daemon's place. Journals store
 //! these types, so a new field needs a default for older journals.
 
-pub mod checks;
-pub mod cloud;
-pub mod reach;
-pub mod vrrp;
+pub(crate) mod checks;
+pub(crate) mod cloud;
+pub(crate) mod reach;
+pub(crate) mod vrrp;
 
 use crate::addresses::Verify;
 use crate::hooks::StateChange;
@@ -643,7 +643,7 @@ impl Config {
 
     /// The configured priority of this node, before its checks change it.
     #[must_use]
-    pub fn base(&self) -> Priority {
+    pub(crate) fn base(&self) -> Priority {
         Priority(self.record.base_priority)
     }
 }

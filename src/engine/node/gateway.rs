@@ -26,7 +26,7 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     /// `is_suspect`: the other voter is. An earlier answer permits no takeover, because this node may have been cut off since.
-    pub fn answered(&mut self, is_suspect: bool, now: Instant) {
+    pub(crate) fn answered(&mut self, is_suspect: bool, now: Instant) {
         self.awaited_since = None;
         if is_suspect {
             self.answered_at = Some(now);
@@ -34,22 +34,22 @@ impl Gateway {
     }
 
     /// Forgets unanswered probes, because this node needs no gateway.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.awaited_since = None;
     }
 
     /// Whether its probes have been unanswered for a while.
-    pub fn is_missing(&self) -> bool {
+    pub(crate) fn is_missing(&self) -> bool {
         self.awaited_since.is_some_and(|at| self.probed_at.since(at) >= REPORT_DELAY)
     }
 
     /// Whether it has answered just now.
-    pub fn answers(&self, now: Instant) -> bool {
+    pub(crate) fn answers(&self, now: Instant) -> bool {
         self.answered_at.is_some_and(|at| now.since(at) < TIMEOUT)
     }
 
     /// Returns true if the caller must probe the gateway now. `is_urgent`: a takeover may be near.
-    pub fn probe(&mut self, is_urgent: bool, now: Instant) -> bool {
+    pub(crate) fn probe(&mut self, is_urgent: bool, now: Instant) -> bool {
         let interval = match (is_urgent, self.was_urgent) {
             (false, _) => CALM_INTERVAL,
             (true, false) => Duration::ZERO,

@@ -10,7 +10,7 @@
 mod check;
 
 pub use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outage, Outcome, Subject, Track};
-pub use check::Effect;
+pub(crate) use check::Effect;
 
 use check::Check;
 use haclusterd_proto::control::{Degree, Health};
@@ -56,7 +56,7 @@ impl CheckSet {
     }
 
     /// Changes the configuration. A check that keeps its name keeps its results.
-    pub fn reconfigure(&mut self, configs: &[CheckConfig]) {
+    pub(crate) fn reconfigure(&mut self, configs: &[CheckConfig]) {
         let old = std::mem::take(&mut self.checks);
         let known = |config: &CheckConfig| old.iter().find(|check| check.name() == config.name);
         let renew = |config: &CheckConfig| match known(config) {
@@ -263,7 +263,7 @@ impl CheckSet {
 
     /// Returns true if a check has failed.
     #[must_use]
-    pub fn is_unhealthy(&self) -> bool {
+    pub(crate) fn is_unhealthy(&self) -> bool {
         self.failure(None).is_some()
     }
 
@@ -309,7 +309,7 @@ impl CheckSet {
 
     /// The state of each check, and its effect on the priority.
     #[must_use]
-    pub fn states(&self) -> Vec<CheckState> {
+    pub(crate) fn states(&self) -> Vec<CheckState> {
         self.checks.iter().map(Check::state).collect()
     }
 

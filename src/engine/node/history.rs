@@ -40,7 +40,7 @@ pub(crate) struct History {
 
 impl History {
     /// `failure`: the degree of this result, if it is a failure. `has_failed`: the check counts as failed after this result.
-    pub fn note(&mut self, part: &str, failure: Option<Degree>, has_failed: bool, now: Instant) {
+    pub(crate) fn note(&mut self, part: &str, failure: Option<Degree>, has_failed: bool, now: Instant) {
         self.failed_since = has_failed.then(|| self.failed_since.unwrap_or(now));
         let mut streak = self.streaks.remove(part).unwrap_or_default();
         let Some(degree) = failure else {
@@ -58,19 +58,19 @@ impl History {
     }
 
     /// The degree of the last failed result, if that is recent.
-    pub fn recent_failure(&self, memory: Duration, now: Instant) -> Option<Degree> {
+    pub(crate) fn recent_failure(&self, memory: Duration, now: Instant) -> Option<Degree> {
         let (degree, at) = self.last_failure?;
         is_recent(degree, now.since(at), memory).then_some(degree)
     }
 
     /// Whether the page has failed so often in a row that chance is no longer a likely cause.
-    pub fn has_long_streak(&self) -> bool {
+    pub(crate) fn has_long_streak(&self) -> bool {
         self.streaks.values().any(|streak| streak.len() == LONG_STREAK)
     }
 
     /// Whether the page fails here while it has kept passing on another node. `other`: what that node has reported,
     /// and when. `None`: nothing, for example because its release cannot.
-    pub fn is_outlasted_by(&self, name: &str, other: Option<(&Findings, Instant)>) -> bool {
+    pub(crate) fn is_outlasted_by(&self, name: &str, other: Option<(&Findings, Instant)>) -> bool {
         let Some(failed_since) = self.failed_since else { return false };
 
         self.streaks
@@ -79,7 +79,7 @@ impl History {
     }
 
     /// What other nodes learn of the check. `failure`: the degree in which it counts as failed.
-    pub fn finding(&self, name: &str, failure: Option<Degree>, now: Instant) -> Finding {
+    pub(crate) fn finding(&self, name: &str, failure: Option<Degree>, now: Instant) -> Finding {
         let age = |at: Instant| u32::try_from(ms(now.since(at))).unwrap_or(u32::MAX);
         Finding {
             check: name.to_owned(),

@@ -21,7 +21,7 @@ const MAX_FAILURES: u32 = 8;
 
 /// Recent failures of this node, and the hold-down that follows from them.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct HoldDown {
+pub(crate) struct HoldDown {
     healthy: bool,
     failures: u32,
     /// Time of the last failure.
@@ -36,7 +36,7 @@ pub struct HoldDown {
 
 impl HoldDown {
     /// Notes whether the node is healthy now. Returns true if its hold-down has just ended.
-    pub fn observe(&mut self, healthy: bool, now: Instant) -> bool {
+    pub(crate) fn observe(&mut self, healthy: bool, now: Instant) -> bool {
         if std::mem::replace(&mut self.healthy, healthy) && !healthy {
             self.fail(now);
         } else if !healthy {
@@ -47,19 +47,19 @@ impl HoldDown {
     }
 
     /// Notes that a lease has expired. One interruption ends the leases of all VIPs, and is one failure.
-    pub fn lease_expired(&mut self, now: Instant) {
+    pub(crate) fn lease_expired(&mut self, now: Instant) {
         if !std::mem::replace(&mut self.is_interrupted, true) {
             self.fail(now);
         }
     }
 
     /// Notes that the node has taken over a VIP, so an interruption is over.
-    pub fn took_over(&mut self) {
+    pub(crate) fn took_over(&mut self) {
         self.is_interrupted = false;
     }
 
     /// Counts a failure: of a check or an interface, or a lease that the node could not keep.
-    pub fn fail(&mut self, now: Instant) {
+    pub(crate) fn fail(&mut self, now: Instant) {
         let forgotten = now.since(self.failed_at).as_secs() / FORGET_INTERVAL.as_secs();
         let forgotten = u32::try_from(forgotten).unwrap_or(u32::MAX);
         self.failures = (self.failures.saturating_sub(forgotten) + 1).min(MAX_FAILURES);
@@ -69,12 +69,12 @@ impl HoldDown {
 
     /// Whether [`HoldDown::excuse`] would change anything.
     #[must_use]
-    pub fn can_be_excused(&self) -> bool {
+    pub(crate) fn can_be_excused(&self) -> bool {
         self.can_be_excused && self.failures > 0
     }
 
     /// Takes back the last failure, because its cause was not on this node. Returns true if it had counted.
-    pub fn excuse(&mut self) -> bool {
+    pub(crate) fn excuse(&mut self) -> bool {
         let had_counted = self.can_be_excused();
         if had_counted {
             self.failures -= 1;
@@ -85,7 +85,7 @@ impl HoldDown {
     }
 
     /// Forgets all failures.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.failures, self.until) = (0, None);
     }
 
@@ -96,13 +96,13 @@ impl HoldDown {
 
     /// Remaining time of the hold-down. Zero if there is none.
     #[must_use]
-    pub fn left(&self, now: Instant) -> Duration {
+    pub(crate) fn left(&self, now: Instant) -> Duration {
         self.until.map_or(Duration::ZERO, |until| until.since(now))
     }
 
     /// When the hold-down ends. `None`: there is none, or it has not begun because the node is unhealthy.
     #[must_use]
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.until.filter(|_| self.healthy)
     }
 }

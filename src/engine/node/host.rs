@@ -25,7 +25,7 @@ pub(crate) struct Host {
 
 impl Host {
     /// Whether this host is ready as a real server of the VIP.
-    pub fn is_real_server(&self, vip: VipId) -> bool {
+    pub(crate) fn is_real_server(&self, vip: VipId) -> bool {
         self.real_servers.iter().any(|(id, _)| *id == vip)
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct LocalHealth {
 }
 
 impl LocalHealth {
-    pub fn new(config: &Config, now: Instant) -> LocalHealth {
+    pub(crate) fn new(config: &Config, now: Instant) -> LocalHealth {
         let mut checks = CheckSet::new(&config.checks);
         name_checks(&mut checks, config);
         LocalHealth {
@@ -55,7 +55,7 @@ impl LocalHealth {
         }
     }
 
-    pub fn reconfigure(&mut self, config: &Config) {
+    pub(crate) fn reconfigure(&mut self, config: &Config) {
         self.checks.reconfigure(&config.checks);
         name_checks(&mut self.checks, config);
         self.roles = roles(config);
@@ -64,7 +64,13 @@ impl LocalHealth {
     }
 
     /// Notes the result of a check. Returns the check's state if that has changed.
-    pub fn report(&mut self, name: &str, part: &str, outcome: &Outcome, now: Instant) -> Option<CheckState> {
+    pub(crate) fn report(
+        &mut self,
+        name: &str,
+        part: &str,
+        outcome: &Outcome,
+        now: Instant,
+    ) -> Option<CheckState> {
         let before = self.checks.health();
         let state = self.checks.report(name, part, outcome);
         if self.checks.health() != before {
@@ -83,29 +89,34 @@ impl LocalHealth {
     }
 
     /// Notes whether the fence is late. Returns true if that has changed.
-    pub fn set_fence_late(&mut self, late: bool) -> bool {
+    pub(crate) fn set_fence_late(&mut self, late: bool) -> bool {
         std::mem::replace(&mut self.fence_late, late) != late
     }
 
     /// Notes whether the interfaces of all VIPs can be used.
-    pub fn set_links(&mut self, has_links: bool) {
+    pub(crate) fn set_links(&mut self, has_links: bool) {
         self.has_links = has_links;
     }
 
     /// The priority `base` after the checks. `None`: this node must not own the VIP, because of a check or because the
     /// fence is late (K2).
-    pub fn priority(&self, base: Priority, tracks: Option<&[Track]>, trust: Trust) -> Option<Priority> {
+    pub(crate) fn priority(
+        &self,
+        base: Priority,
+        tracks: Option<&[Track]>,
+        trust: Trust,
+    ) -> Option<Priority> {
         if self.fence_late { None } else { self.checks.priority(base, tracks, trust) }
     }
 
     /// Whether these checks only make the node ineligible because they have no result yet.
-    pub fn awaits_results(&self, tracks: Option<&[Track]>) -> bool {
+    pub(crate) fn awaits_results(&self, tracks: Option<&[Track]>) -> bool {
         let is_eligible = |trust| self.priority(Priority(1), tracks, trust).is_some();
         !is_eligible(Trust::Nothing) && is_eligible(Trust::All)
     }
 
     /// Why this node is unhealthy, if it is: because of its kernel or its checks.
-    pub fn why_unhealthy(&self, tracks: Option<&[Track]>) -> Ineligible {
+    pub(crate) fn why_unhealthy(&self, tracks: Option<&[Track]>) -> Ineligible {
         if self.fence_late {
             Ineligible::FenceLate
         } else {
@@ -114,44 +125,44 @@ impl LocalHealth {
     }
 
     /// What is wrong with the kernel or the checks. `None`: nothing.
-    pub fn problem(&self, tracks: Option<&[Track]>) -> Option<Ineligible> {
+    pub(crate) fn problem(&self, tracks: Option<&[Track]>) -> Option<Ineligible> {
         if self.fence_late { Some(Ineligible::FenceLate) } else { self.problem_of_checks(tracks) }
     }
 
     /// What is wrong with the checks. `None`: nothing.
-    pub fn problem_of_checks(&self, tracks: Option<&[Track]>) -> Option<Ineligible> {
+    pub(crate) fn problem_of_checks(&self, tracks: Option<&[Track]>) -> Option<Ineligible> {
         let reason = self.checks.reason_of(tracks);
         (!reason.is_empty()).then_some(Ineligible::Reported(reason))
     }
 
     /// Whether the check of this name is a role on the nodes that have it.
-    pub fn is_role(&self, name: &str) -> bool {
+    pub(crate) fn is_role(&self, name: &str) -> bool {
         self.roles.contains(name)
     }
 
-    pub fn is_fence_late(&self) -> bool {
+    pub(crate) fn is_fence_late(&self) -> bool {
         self.fence_late
     }
 
     /// Whether the fence is in time and the interfaces of all VIPs can be used.
-    pub fn is_host_sound(&self) -> bool {
+    pub(crate) fn is_host_sound(&self) -> bool {
         self.has_links && !self.fence_late
     }
 
     /// When the health of the checks last changed.
-    pub fn changed_at(&self) -> Instant {
+    pub(crate) fn changed_at(&self) -> Instant {
         self.changed_at
     }
 
     /// The counters, with their names.
-    pub fn counters(&self) -> [(&'static str, u64); 2] {
+    pub(crate) fn counters(&self) -> [(&'static str, u64); 2] {
         [("checks_failed", self.failed), ("checks_saturated", self.saturated)]
     }
 
     // Recent results.
 
     /// The checks that have had a result, with their names.
-    pub fn histories(&self, tracks: Option<&[Track]>) -> impl Iterator<Item = (&str, &History)> {
+    pub(crate) fn histories(&self, tracks: Option<&[Track]>) -> impl Iterator<Item = (&str, &History)> {
         let counts =
             move |name: &str| tracks.is_none_or(|tracks| tracks.iter().any(|track| track.check == name));
         self.histories
@@ -161,18 +172,18 @@ impl LocalHealth {
     }
 
     /// The degree in which the check fails now or has failed lately, at most `memory` ago. `None`: it has not.
-    pub fn recent_failure(&self, name: &str, memory: Duration, now: Instant) -> Option<Degree> {
+    pub(crate) fn recent_failure(&self, name: &str, memory: Duration, now: Instant) -> Option<Degree> {
         let history = self.histories.get(name)?;
         self.checks.failure_of(name).or_else(|| history.recent_failure(memory, now))
     }
 
     /// Whether a check fails only because of its page.
-    pub fn has_failed_page(&self) -> bool {
+    pub(crate) fn has_failed_page(&self) -> bool {
         self.histories.keys().any(|name| self.checks.failure_of(name) == Some(Degree::Page))
     }
 
     /// What other nodes learn of the checks.
-    pub fn findings(&self, now: Instant) -> Vec<Finding> {
+    pub(crate) fn findings(&self, now: Instant) -> Vec<Finding> {
         let finding =
             |(name, history): (&str, &History)| history.finding(name, self.checks.failure_of(name), now);
         self.histories(None).take(Findings::MAX_CHECKS).map(finding).collect()
@@ -182,7 +193,7 @@ impl LocalHealth {
 
     /// Counts a failure for each check that has begun to make this node unhealthy, and for the host. Returns true if a
     /// hold-down has just ended. `is_strict`: see [`Config::strict_health`].
-    pub fn update_hold_downs(&mut self, is_strict: bool, now: Instant) -> bool {
+    pub(crate) fn update_hold_downs(&mut self, is_strict: bool, now: Instant) -> bool {
         let mut has_any_ended = self.hold_down.observe(self.is_host_sound(), now);
         for (name, history) in &mut self.histories {
             if let Some(is_healthy) = self.checks.leaves_healthy(name, is_strict) {
@@ -193,24 +204,24 @@ impl LocalHealth {
     }
 
     /// Takes back the check's last failure, because the other nodes have it too. Returns true if it had counted.
-    pub fn excuse(&mut self, name: &str) -> bool {
+    pub(crate) fn excuse(&mut self, name: &str) -> bool {
         self.histories.get_mut(name).is_some_and(|history| history.hold_down.excuse())
     }
 
     /// How long this node will still be in hold-down. Zero: it is not.
-    pub fn held_down(&self, tracks: Option<&[Track]>, now: Instant) -> Duration {
+    pub(crate) fn held_down(&self, tracks: Option<&[Track]>, now: Instant) -> Duration {
         let of_checks = self.histories(tracks).map(|(_, history)| history.hold_down.left(now));
         of_checks.fold(self.hold_down.left(now), Duration::max)
     }
 
     /// When the next hold-down ends.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let of_checks = self.histories.values().filter_map(|history| history.hold_down.deadline());
         of_checks.chain(self.hold_down.deadline()).min()
     }
 
     /// Ends all hold-downs.
-    pub fn clear_failures(&mut self) {
+    pub(crate) fn clear_failures(&mut self) {
         self.hold_down.clear();
         for history in self.histories.values_mut() {
             history.hold_down.clear();

@@ -8,7 +8,7 @@
 mod gateway;
 pub mod health;
 pub(crate) mod history;
-pub mod hold_down;
+pub(crate) mod hold_down;
 mod host;
 mod local_health;
 pub mod pool;
@@ -76,7 +76,7 @@ pub(crate) enum ShutdownPhase {
 }
 
 impl Node {
-    pub fn new(config: Config, now: Instant) -> Node {
+    pub(crate) fn new(config: Config, now: Instant) -> Node {
         Node {
             started: now,
             resumed: false,
@@ -94,47 +94,47 @@ impl Node {
     }
 
     /// See [`STARTUP_TIMEOUT`].
-    pub fn is_starting(&self, now: Instant) -> bool {
+    pub(crate) fn is_starting(&self, now: Instant) -> bool {
         now < self.started + STARTUP_TIMEOUT
     }
 
     /// See [`STARTUP_GRACE_PERIOD`].
-    pub fn is_in_grace_period(&self, now: Instant) -> bool {
+    pub(crate) fn is_in_grace_period(&self, now: Instant) -> bool {
         now < self.started + STARTUP_GRACE_PERIOD
     }
 
     /// Whether this incarnation has resumed VIPs and is still starting. Until then, interfaces and checks that have not
     /// reported yet count as healthy, as they were for the previous incarnation.
-    pub fn is_resuming(&self, now: Instant) -> bool {
+    pub(crate) fn is_resuming(&self, now: Instant) -> bool {
         self.resumed && self.is_starting(now)
     }
 
     /// Which checks without a result count as passed for a VIP that this node already owns.
-    pub fn trust(&self, now: Instant) -> Trust {
+    pub(crate) fn trust(&self, now: Instant) -> Trust {
         if self.is_resuming(now) { Trust::All } else { Trust::New }
     }
 
-    pub fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.shutdown.is_some()
     }
 
     /// Whether this node has handed over its VIPs for the last time.
-    pub fn has_stopped(&self) -> bool {
+    pub(crate) fn has_stopped(&self) -> bool {
         matches!(self.shutdown, Some(ShutdownPhase::Leaving { .. } | ShutdownPhase::Done))
     }
 
     /// Whether this node grants VIPs. A node that leaves the cluster stops granting before it says that it leaves, because
     /// the voter set without it relies on that (S7).
-    pub fn votes(&self, election: &Election) -> bool {
+    pub(crate) fn votes(&self, election: &Election) -> bool {
         election.voters.is_voter(election.me) && !self.has_stopped()
     }
 
     /// Whether this node is leaving the cluster for good, or has left it.
-    pub fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.config.record.leaving
     }
 
-    pub fn why_stop(&self) -> OwnerReason {
+    pub(crate) fn why_stop(&self) -> OwnerReason {
         if self.is_leaving() { OwnerReason::Leaving } else { OwnerReason::Stopping }
     }
 }

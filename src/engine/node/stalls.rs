@@ -18,34 +18,34 @@ pub(crate) struct Stalls {
 }
 
 impl Stalls {
-    pub fn note_own(&mut self, length: Duration, is_busy: bool, now: Instant) {
+    pub(crate) fn note_own(&mut self, length: Duration, is_busy: bool, now: Instant) {
         self.own = Some((now, length, is_busy));
     }
 
-    pub fn note_voter(&mut self, name: String, length: Duration) {
+    pub(crate) fn note_voter(&mut self, name: String, length: Duration) {
         self.of_voter = Some(Lapse::VoterPaused(name, length.as_millis()));
     }
 
     /// Until when a silent owner may only have shared this node's last stall.
-    pub fn doubt_until(&self, timers: &Timers) -> Instant {
+    pub(crate) fn doubt_until(&self, timers: &Timers) -> Instant {
         self.own.map_or_else(Instant::default, |(end, ..)| end + timers.lease)
     }
 
     /// Until when no owner must hand a VIP over to this node. It would delay its request, so a third node would take the VIP and
     /// hand it over again. `None`: its last stall was short. Those can be so frequent that it would never be ready.
-    pub fn unready_until(&self, timers: &Timers) -> Option<Instant> {
+    pub(crate) fn unready_until(&self, timers: &Timers) -> Option<Instant> {
         self.own.filter(|(_, length, _)| *length >= timers.lease / 2).map(|_| self.doubt_until(timers))
     }
 
     /// How long an advert that is read now may have waited for this node.
-    pub fn advert_wait(&self, timers: &Timers, now: Instant) -> Duration {
+    pub(crate) fn advert_wait(&self, timers: &Timers, now: Instant) -> Duration {
         self.own
             .filter(|(end, ..)| now.since(*end) < timers.advert)
             .map_or(Duration::ZERO, |(_, length, _)| length)
     }
 
     /// Notes that a lease has ended for lack of answers. Returns the cause, if it is on this host.
-    pub fn lapsed(&mut self, timers: &Timers, now: Instant) -> Option<Lapse> {
+    pub(crate) fn lapsed(&mut self, timers: &Timers, now: Instant) -> Option<Lapse> {
         let own = self.own.filter(|_| now < self.doubt_until(timers));
         (self.has_caused_lapse, self.unexplained) = (own.is_some(), own.is_none().then_some(now));
         own.map(
@@ -56,12 +56,12 @@ impl Stalls {
     }
 
     /// When the lease ended that [`Stalls::explain`] must still explain.
-    pub fn unexplained(&self) -> Option<Instant> {
+    pub(crate) fn unexplained(&self) -> Option<Instant> {
         self.unexplained
     }
 
     /// Why that lease has expired, once the voters answer again. `otherwise`: the cause if none of them has paused.
-    pub fn explain(&mut self, otherwise: Lapse) -> Lapse {
+    pub(crate) fn explain(&mut self, otherwise: Lapse) -> Lapse {
         self.unexplained = None;
         let pause = self.of_voter.take();
         self.has_caused_lapse = pause.is_some();
@@ -69,7 +69,7 @@ impl Stalls {
     }
 
     /// Whether a stall has ended the last lease. Only true once for each.
-    pub fn take_excuse(&mut self) -> bool {
+    pub(crate) fn take_excuse(&mut self) -> bool {
         std::mem::take(&mut self.has_caused_lapse)
     }
 }

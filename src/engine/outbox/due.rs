@@ -39,7 +39,7 @@ pub(crate) struct Due {
 /// For code that changes the engine's state: each method names what has happened.
 impl Due {
     /// A new incarnation advertises and reports at once.
-    pub fn new(now: Instant) -> Due {
+    pub(crate) fn new(now: Instant) -> Due {
         Due {
             report: true,
             bids_outdated: true,
@@ -55,34 +55,34 @@ impl Due {
     }
 
     /// A bid, an owner, a check or the addresses on this host have changed.
-    pub fn state_changed(&mut self) {
+    pub(crate) fn state_changed(&mut self) {
         self.report = true;
     }
 
     /// The last advert no longer has the right bids.
-    pub fn bids_changed(&mut self) {
+    pub(crate) fn bids_changed(&mut self) {
         self.bids_outdated = true;
         self.report = true;
     }
 
     /// All members must learn of a change in this call.
-    pub fn members_must_know(&mut self) {
+    pub(crate) fn members_must_know(&mut self) {
         self.advertise_now = true;
     }
 
     /// All members must learn of a change with the next regular advert.
-    pub fn members_must_know_soon(&mut self) {
+    pub(crate) fn members_must_know_soon(&mut self) {
         self.advertise_to_all = true;
     }
 
     /// The voters must learn of a change in this call.
-    pub fn voters_must_know(&mut self, now: Instant) {
+    pub(crate) fn voters_must_know(&mut self, now: Instant) {
         self.next_advert = now;
     }
 
     /// Another voter has sent an advert that requests a VIP. This node's next advert follows now if it is due soon, so it goes out together
     /// with the answer, which saves packets and CPU wake-ups. `has_own_pace`: this node requests or owns a VIP itself.
-    pub fn voter_advertised(&mut self, has_own_pace: bool, interval: Duration, now: Instant) {
+    pub(crate) fn voter_advertised(&mut self, has_own_pace: bool, interval: Duration, now: Instant) {
         // With its own pace, the limit is lower. Otherwise, two such nodes would trigger each other's adverts without end.
         let limit = if has_own_pace { interval / 2 } else { interval * 3 / 4 };
         let remaining = self.next_advert.since(now);
@@ -94,22 +94,28 @@ impl Due {
     }
 
     /// A new voter set has shortened the lease (S8). `serves`: the kernel serves a VIP by the longer one.
-    pub fn lease_shortened(&mut self, serves: bool) {
+    pub(crate) fn lease_shortened(&mut self, serves: bool) {
         self.fence_outlasts_lease = serves;
     }
 
     /// The kernel has been given the present end of the leases (S8).
-    pub fn fence_updated(&mut self) {
+    pub(crate) fn fence_updated(&mut self) {
         self.fence_outlasts_lease = false;
     }
 
     /// The cluster document has this number of other members.
-    pub fn members_listed(&mut self, members: usize) {
+    pub(crate) fn members_listed(&mut self, members: usize) {
         self.idle_pause = self.idle_pause.max(time::idle_pause(members));
     }
 
     /// An advert goes out now. Returns true if it must go to all `members`, not only to the voters.
-    pub fn advertised(&mut self, members: usize, is_spare: bool, interval: Duration, now: Instant) -> bool {
+    pub(crate) fn advertised(
+        &mut self,
+        members: usize,
+        is_spare: bool,
+        interval: Duration,
+        now: Instant,
+    ) -> bool {
         assert!(
             !self.fence_outlasts_lease,
             "S8: an advert is sent before the kernel knows the shorter lease"
@@ -142,27 +148,27 @@ impl Due {
 /// For the code that does the work: each method returns whether, or when, something must be done.
 impl Due {
     /// Whether the bids must be made again. Clears the mark, because the caller makes them now.
-    pub fn take_outdated_bids(&mut self) -> bool {
+    pub(crate) fn take_outdated_bids(&mut self) -> bool {
         std::mem::take(&mut self.bids_outdated)
     }
 
     /// Whether the next regular advert has news for all members.
-    pub fn must_members_know(&self, now: Instant) -> bool {
+    pub(crate) fn must_members_know(&self, now: Instant) -> bool {
         self.advertise_to_all && self.collects_until <= now
     }
 
     /// Whether the regular advert is due.
-    pub fn is_regular_advert_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_regular_advert_due(&self, now: Instant) -> bool {
         self.next_advert <= now
     }
 
     /// Whether any advert is due.
-    pub fn is_any_advert_due(&self, now: Instant) -> bool {
+    pub(crate) fn is_any_advert_due(&self, now: Instant) -> bool {
         self.advertise_now || self.is_regular_advert_due(now)
     }
 
     /// Whether an advert must be sent now. If S8 forbids it, the advert is due again in a millisecond.
-    pub fn may_advertise(&mut self, now: Instant) -> bool {
+    pub(crate) fn may_advertise(&mut self, now: Instant) -> bool {
         if self.fence_outlasts_lease {
             self.next_advert = now + Duration::from_millis(1);
             return false;
@@ -171,27 +177,27 @@ impl Due {
     }
 
     /// Seconds until the next regular advert to members with which this node renews no lease.
-    pub fn idle_pause(&self) -> u8 {
+    pub(crate) fn idle_pause(&self) -> u8 {
         self.idle_pause
     }
 
     /// Whether there are more than ten other members.
-    pub fn is_large_cluster(&self) -> bool {
+    pub(crate) fn is_large_cluster(&self) -> bool {
         self.idle_pause > 1
     }
 
     /// Whether the published record, the guarded VIPs or the saved state may have to be updated.
-    pub fn must_report(&self) -> bool {
+    pub(crate) fn must_report(&self) -> bool {
         self.report
     }
 
     /// Like [`Due::must_report`], but also clears the mark, because the caller updates them now.
-    pub fn take_report(&mut self) -> bool {
+    pub(crate) fn take_report(&mut self) -> bool {
         std::mem::take(&mut self.report)
     }
 
     /// When the next regular advert is due.
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.next_advert
     }
 }

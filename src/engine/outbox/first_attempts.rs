@@ -14,7 +14,7 @@ pub(crate) struct FirstAttempts {
 
 impl FirstAttempts {
     /// Whether another one may begin now. If so, it is counted.
-    pub fn admit(&mut self, now: Instant) -> bool {
+    pub(crate) fn admit(&mut self, now: Instant) -> bool {
         if self.busy_until.since(now) > INTERVAL * (AT_ONCE - 1) {
             return false;
         }

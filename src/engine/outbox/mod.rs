@@ -86,7 +86,7 @@ pub(crate) struct Counters {
 }
 
 impl Outbox {
-    pub fn new(now: Instant) -> Outbox {
+    pub(crate) fn new(now: Instant) -> Outbox {
         Outbox {
             due: Due::new(now),
             slices: Slices::default(),
@@ -106,7 +106,7 @@ impl Outbox {
         }
     }
 
-    pub fn push(&mut self, action: Action) {
+    pub(crate) fn push(&mut self, action: Action) {
         match action {
             Action::Log(_) | Action::Notify(_) | Action::Record(_) | Action::Exit => {
                 self.reports.push(action)
@@ -116,13 +116,19 @@ impl Outbox {
     }
 
     /// Returns all actions since the last call, in the order in which the daemon must carry them out.
-    pub fn take(&mut self) -> Vec<Action> {
+    pub(crate) fn take(&mut self) -> Vec<Action> {
         self.actions.append(&mut self.reports);
         std::mem::take(&mut self.actions)
     }
 
     /// Passes on what the addresses of a VIP need. See [`Action::Install`] for `term` and `slack`. Call [`Outbox::extend_fence`] after the last VIP.
-    pub fn change_addresses(&mut self, vip: VipId, term: Term, slack: Duration, actions: Vec<AddressAction>) {
+    pub(crate) fn change_addresses(
+        &mut self,
+        vip: VipId,
+        term: Term,
+        slack: Duration,
+        actions: Vec<AddressAction>,
+    ) {
         for action in actions {
             match action {
                 AddressAction::Install { until } => self.push(Action::Install { vip, until, slack, term }),
@@ -144,7 +150,7 @@ impl Outbox {
     }
 
     /// Extends the fence for all VIPs that need it.
-    pub fn extend_fence(&mut self) {
+    pub(crate) fn extend_fence(&mut self) {
         if !self.extended.is_empty() {
             let extended = std::mem::take(&mut self.extended);
             self.push(Action::Extend(extended));
@@ -152,17 +158,17 @@ impl Outbox {
     }
 
     /// Notes why this node has taken over a VIP. Call [`Outbox::send_takeovers`] after the last VIP.
-    pub fn note_takeover(&mut self, vip: VipId, term: Term, why: &OwnerReason) {
+    pub(crate) fn note_takeover(&mut self, vip: VipId, term: Term, why: &OwnerReason) {
         self.takeovers.entry(why.to_string()).or_default().push((vip, term));
     }
 
     /// Notes why this node hands a VIP over. Call [`Outbox::send_takeovers`] after the last VIP.
-    pub fn note_release(&mut self, vip: VipId, term: Term, cause: String, is_outranked: bool) {
+    pub(crate) fn note_release(&mut self, vip: VipId, term: Term, cause: String, is_outranked: bool) {
         self.releases.entry((cause, is_outranked)).or_default().push((vip, term));
     }
 
     /// Sends one message for all VIPs that were taken over or are handed over for the same reason.
-    pub fn send_takeovers(&mut self, listeners: impl Fn() -> Vec<NodeId>) {
+    pub(crate) fn send_takeovers(&mut self, listeners: impl Fn() -> Vec<NodeId>) {
         for ((cause, is_outranked), vips) in std::mem::take(&mut self.releases) {
             self.send_to_all(listeners(), &Message::Release(Release { vips, cause, is_outranked }));
         }
@@ -171,26 +177,26 @@ impl Outbox {
         }
     }
 
-    pub fn send(&mut self, to: NodeId, message: Message) {
+    pub(crate) fn send(&mut self, to: NodeId, message: Message) {
         self.push(Action::Send { to, message });
     }
 
-    pub fn send_to_all(&mut self, nodes: impl IntoIterator<Item = NodeId>, message: &Message) {
+    pub(crate) fn send_to_all(&mut self, nodes: impl IntoIterator<Item = NodeId>, message: &Message) {
         nodes.into_iter().for_each(|to| self.send(to, message.clone()));
     }
 
     /// Sends an answer now.
-    pub fn answer(&mut self, to: NodeId, answer: Answer) {
+    pub(crate) fn answer(&mut self, to: NodeId, answer: Answer) {
         self.delayed_answers.remove(&to);
         self.send(to, Message::Answer(answer));
     }
 
     /// Sends an answer with this node's next advert.
-    pub fn answer_later(&mut self, to: NodeId, answer: Answer, now: Instant) {
+    pub(crate) fn answer_later(&mut self, to: NodeId, answer: Answer, now: Instant) {
         self.delayed_answers.insert(to, (answer, now));
     }
 
-    pub fn send_delayed_answers(&mut self, now: Instant) {
+    pub(crate) fn send_delayed_answers(&mut self, now: Instant) {
         for (to, (answer, since)) in std::mem::take(&mut self.delayed_answers) {
             let kept_us = u32::try_from(now.since(since).as_micros()).unwrap_or(u32::MAX);
             self.send(to, Message::Answer(Answer { kept_us: kept_us.max(answer.kept_us), ..answer }));
@@ -198,47 +204,47 @@ impl Outbox {
     }
 
     /// Called if their verdicts are no longer right. The next adverts get new answers.
-    pub fn drop_delayed_answers(&mut self) {
+    pub(crate) fn drop_delayed_answers(&mut self) {
         self.delayed_answers.clear();
     }
 
     /// The last published record of this node. `None`: none yet.
-    pub fn published(&self) -> Option<&MemberRecord> {
+    pub(crate) fn published(&self) -> Option<&MemberRecord> {
         self.published.as_ref()
     }
 
     /// Publishes this node's record if it has changed.
-    pub fn publish(&mut self, record: MemberRecord) {
+    pub(crate) fn publish(&mut self, record: MemberRecord) {
         if self.published.as_ref() != Some(&record) {
             self.push(Action::Publish(Box::new(record.clone())));
             self.published = Some(record);
         }
     }
 
-    pub fn saved_state(&self) -> &SavedState {
+    pub(crate) fn saved_state(&self) -> &SavedState {
         &self.saved_state
     }
 
-    pub fn save_state(&mut self, state: SavedState) {
+    pub(crate) fn save_state(&mut self, state: SavedState) {
         self.push(Action::SaveState(Box::new(state.clone())));
         self.saved_state = state;
     }
 
     /// The last events and their times, the newest first.
-    pub fn events(&self) -> impl Iterator<Item = &(Instant, Notice)> {
+    pub(crate) fn events(&self) -> impl Iterator<Item = &(Instant, Notice)> {
         self.events.iter()
     }
 
-    pub fn info(&mut self, notice: Notice, now: Instant) {
+    pub(crate) fn info(&mut self, notice: Notice, now: Instant) {
         self.log(notice, false, now);
     }
 
-    pub fn warn(&mut self, notice: Notice, now: Instant) {
+    pub(crate) fn warn(&mut self, notice: Notice, now: Instant) {
         self.log(notice, true, now);
     }
 
     /// Logs a warning unless the same one was logged within [`WARNING_INTERVAL`].
-    pub fn warn_once(&mut self, notice: Notice, now: Instant) {
+    pub(crate) fn warn_once(&mut self, notice: Notice, now: Instant) {
         if !self.events.iter().any(|(at, earlier)| now.since(*at) < WARNING_INTERVAL && *earlier == notice) {
             self.warn(notice, now);
         }

@@ -15,7 +15,7 @@ pub(crate) struct ProbeTurns {
 
 impl ProbeTurns {
     /// Reserves the time for a probe. `ahead`: how many of the `peers` go first.
-    pub fn reserve(&mut self, earliest: Instant, ahead: usize, peers: usize) -> Instant {
+    pub(crate) fn reserve(&mut self, earliest: Instant, ahead: usize, peers: usize) -> Instant {
         let at = self.free_at.max(earliest + turns_of(ahead));
         self.free_at = at + OWN_TURN.max(turns_of(peers));
         at

@@ -22,7 +22,7 @@ pub(crate) struct Slices {
 
 impl Slices {
     /// Whether the VIP's addresses may be added now. If not, [`Slices::next`] returns it later.
-    pub fn admit(&mut self, vip: VipId) -> bool {
+    pub(crate) fn admit(&mut self, vip: VipId) -> bool {
         if self.used == SIZE {
             self.waiting.insert(vip);
             return false;
@@ -32,7 +32,7 @@ impl Slices {
         true
     }
 
-    pub fn kernel_answered(&mut self, now: Instant) {
+    pub(crate) fn kernel_answered(&mut self, now: Instant) {
         if self.waiting.is_empty() {
             self.used = 0;
         } else {
@@ -41,7 +41,7 @@ impl Slices {
     }
 
     /// Begins the next slice if that is due, and returns its VIPs. `is_idle`: no message waits.
-    pub fn next(&mut self, is_idle: bool, now: Instant) -> Vec<VipId> {
+    pub(crate) fn next(&mut self, is_idle: bool, now: Instant) -> Vec<VipId> {
         if self.next_at.take_if(|at| (is_idle && *at <= now) || now.since(*at) >= MAX_PAUSE).is_none() {
             return Vec::new();
         }
@@ -54,11 +54,11 @@ impl Slices {
     }
 
     /// How long the waiting VIPs will take. Their first announcements matter more than the repetitions of others.
-    pub fn remaining_time(&self) -> Duration {
+    pub(crate) fn remaining_time(&self) -> Duration {
         TIME_PER_VIP * u32::try_from(self.waiting.len()).unwrap_or(u32::MAX)
     }
 
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.next_at
     }
 }

@@ -25,7 +25,7 @@ pub(crate) enum Footing {
 
 impl Footing {
     /// Puts the footing into an owner's bid. Nothing is handed over to an owner, so it does not need `ready`.
-    pub fn mark(self, bid: &mut Bid) {
+    pub(crate) fn mark(self, bid: &mut Bid) {
         bid.ready &= self == Footing::Usual;
         bid.priority = bid.priority.map(|priority| match self {
             Footing::Usual => priority,
@@ -53,11 +53,11 @@ pub(crate) struct Claim {
 
 impl Claim {
     /// `None`: the bid is not that of an owner.
-    pub fn of(bid: &Bid) -> Option<Claim> {
+    pub(crate) fn of(bid: &Bid) -> Option<Claim> {
         Some(Claim { term: bid.holds?, footing: Footing::of(bid), is_candidate: bid.priority.is_some() })
     }
 
-    pub fn is_alone(self) -> bool {
+    pub(crate) fn is_alone(self) -> bool {
         self.footing == Footing::Alone
     }
 }

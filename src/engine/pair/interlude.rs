@@ -27,19 +27,19 @@ pub(super) struct Interlude {
 }
 
 impl Interlude {
-    pub fn note(&mut self, sign: Sign, now: Instant) {
+    pub(crate) fn note(&mut self, sign: Sign, now: Instant) {
         let best = self.pending.map_or(sign, |(known, _)| known.max(sign));
         self.pending = Some((best, now + QUIET_TIME));
     }
 
     /// Notes the last advert of the other voter before its silence.
-    pub fn note_silence(&mut self, advert: (Incarnation, u64), term: Term) {
+    pub(crate) fn note_silence(&mut self, advert: (Incarnation, u64), term: Term) {
         self.before_silence = Some((advert, term));
     }
 
     /// Notes a present advert. Returns true if its sender has begun a term during its silence. A restart raises the
     /// term too, and so does this node's `own` one.
-    pub fn shows_takeover(&mut self, advert: (Incarnation, u64), term: Term, own: Term) -> bool {
+    pub(crate) fn shows_takeover(&mut self, advert: (Incarnation, u64), term: Term, own: Term) -> bool {
         // An answer can end the silence before a new advert has arrived.
         let Some((last, before)) = self.before_silence.take_if(|(last, _)| *last != advert) else {
             return false;
@@ -48,11 +48,11 @@ impl Interlude {
     }
 
     /// Returns the best sign once for each interlude, when it is over.
-    pub fn take_end(&mut self, now: Instant) -> Option<Sign> {
+    pub(crate) fn take_end(&mut self, now: Instant) -> Option<Sign> {
         self.pending.take_if(|(_, end)| now >= *end).map(|(sign, _)| sign)
     }
 
-    pub fn ends_at(&self) -> Option<Instant> {
+    pub(crate) fn ends_at(&self) -> Option<Instant> {
         self.pending.map(|(_, end)| end)
     }
 }

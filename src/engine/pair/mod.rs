@@ -50,7 +50,7 @@ pub(crate) struct Conditions {
 
 impl Conditions {
     /// `None`: this node is not one of two voters without a majority.
-    pub fn of(view: &View) -> Option<Conditions> {
+    pub(crate) fn of(view: &View) -> Option<Conditions> {
         let View { election, node, now, .. } = *view;
         let other = election.voters.other()?;
         let lease = election.voters.longest_lease(election.timers.lease);
@@ -75,7 +75,7 @@ impl Conditions {
     }
 
     /// Whether a VIP has no owner. If the other node's adverts arrive, they say so: `is_claimed`. Otherwise, probes do: `is_silent`.
-    pub fn is_free(&self, is_claimed: bool, is_silent: bool, view: &View) -> bool {
+    pub(crate) fn is_free(&self, is_claimed: bool, is_silent: bool, view: &View) -> bool {
         if self.may_have_grants {
             return false;
         }
@@ -88,7 +88,7 @@ impl Conditions {
 
 impl View<'_> {
     /// Whether there are two voters, this node is one of them, and the other one may have failed.
-    pub fn other_voter_is_suspect(&self) -> bool {
+    pub(crate) fn other_voter_is_suspect(&self) -> bool {
         Conditions::of(self).is_some_and(|conditions| conditions.is_suspect)
     }
 }

@@ -55,7 +55,7 @@ impl Segment {
     }
 
     /// False while this node may be cut off.
-    pub fn is_connected(self) -> bool {
+    pub(crate) fn is_connected(self) -> bool {
         !matches!(self, Segment::MaybeIsolated { .. } | Segment::Confirming { .. })
     }
 
@@ -70,7 +70,7 @@ impl Segment {
     }
 
     /// Until when an owner expects the other voter at any moment.
-    pub fn urgent_until(self) -> Option<Instant> {
+    pub(crate) fn urgent_until(self) -> Option<Instant> {
         self.in_question_since().map(|since| since + URGENT_TIME)
     }
 

@@ -51,7 +51,7 @@ pub(crate) struct Lookout {
 
 impl Lookout {
     /// Whether the VIP needs no probes before the scout's last one.
-    pub fn has_scout(&self) -> bool {
+    pub(crate) fn has_scout(&self) -> bool {
         self.interest == Some(Interest::MissesOwner) && !self.is_scout
     }
 }
@@ -83,7 +83,7 @@ pub(crate) struct Segments {
 
 impl Segments {
     /// Sets the VIPs that have an interest. A network that had some before keeps its state.
-    pub fn regroup(&mut self, vips: Vec<(Network, Interest, usize)>) {
+    pub(crate) fn regroup(&mut self, vips: Vec<(Network, Interest, usize)>) {
         let mut before = std::mem::take(&mut self.groups);
         for (network, interest, position) in vips {
             let group = self.groups.entry(network).or_insert_with_key(|network| Group {
@@ -99,14 +99,14 @@ impl Segments {
         }
     }
 
-    pub fn neighbor_answered(&mut self, network: &Network, now: Instant) {
+    pub(crate) fn neighbor_answered(&mut self, network: &Network, now: Instant) {
         if let Some(group) = self.groups.get_mut(network) {
             group.segment.neighbor_answered(now);
         }
     }
 
     /// `probes_of`: the results for a position. `gateway_answers`: `None` if no gateway is configured.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         probes_of: impl Fn(usize) -> Probes,
         gateway_answers: Option<bool>,
@@ -139,7 +139,7 @@ impl Segments {
     }
 
     /// Whether a takeover may be near.
-    pub fn has_waiting_backup(&self) -> bool {
+    pub(crate) fn has_waiting_backup(&self) -> bool {
         let waits = |group: &Group| group.members.iter().any(|(interest, _)| interest.is_of_backup());
         self.groups
             .values()
@@ -147,7 +147,7 @@ impl Segments {
     }
 
     /// When [`Segments::step`] must be called again, if nothing changes.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         let deadline_of = |group: &Group| match group.segment {
             Segment::MaybeIsolated { .. } => Some(group.ask_at),
             segment => segment.deadline(),

@@ -114,7 +114,7 @@ enum Announcements {
 }
 
 impl Tenure {
-    pub fn at_takeover(evidence: &Evidence, now: Instant) -> Tenure {
+    pub(crate) fn at_takeover(evidence: &Evidence, now: Instant) -> Tenure {
         let basis = match (evidence.last_advert, evidence.last_claim) {
             (None, _) => Basis::Blind { until: now + MAX_BLIND_TIME },
             (_, Some(_)) => Basis::Unconfirmed,
@@ -124,7 +124,7 @@ impl Tenure {
     }
 
     /// Notes that a host has answered for the VIP while the other voter's adverts are missing. A blind owner takes any host for that voter.
-    pub fn answered(&mut self, is_other_voter: bool, now: Instant) {
+    pub(crate) fn answered(&mut self, is_other_voter: bool, now: Instant) {
         if is_other_voter || self.is_blind() {
             let first = self.answers.filter(|(_, last)| now.since(*last) < MAX_PAUSE).map(|(first, _)| first);
             self.answers = Some((first.unwrap_or(now), now));
@@ -132,12 +132,12 @@ impl Tenure {
     }
 
     /// P8: notes that the other voter has released the VIP, which it has owned beside this node.
-    pub fn note_release(&mut self, now: Instant) {
+    pub(crate) fn note_release(&mut self, now: Instant) {
         self.interlude.note(Sign::Certain, now);
     }
 
     /// Takes an owner's next step. Call it until it returns [`Decision::Keep`].
-    pub fn step(&mut self, evidence: &Evidence, now: Instant) -> Decision {
+    pub(crate) fn step(&mut self, evidence: &Evidence, now: Instant) -> Decision {
         let claim = evidence.last_claim.filter(|_| evidence.is_alive);
         if !evidence.is_suspect {
             self.answers = None;
@@ -195,7 +195,7 @@ impl Tenure {
     }
 
     /// Why this owner must give way now. `name`: that of the other one. `None`: it keeps the VIP for now.
-    pub fn reason_to_yield(&self, contest: &Contest, name: String) -> Option<Handover> {
+    pub(crate) fn reason_to_yield(&self, contest: &Contest, name: String) -> Option<Handover> {
         if !self.is_contested() {
             return None;
         }
@@ -212,7 +212,7 @@ impl Tenure {
     }
 
     /// Whether an announcement that is due may be sent. It would draw the clients of another owner, unless this is a takeover.
-    pub fn admits_announcement(&mut self, segment: Segment, now: Instant) -> bool {
+    pub(crate) fn admits_announcement(&mut self, segment: Segment, now: Instant) -> bool {
         let is_quiet = self.is_contested() || self.expects_rival(segment, now);
         let is_admitted = !is_quiet || self.announcements == Announcements::First;
 
@@ -225,12 +225,12 @@ impl Tenure {
     }
 
     /// Whether this owner may be cut off, and must notice quickly if the other one returns.
-    pub fn expects_rival(&self, segment: Segment, now: Instant) -> bool {
+    pub(crate) fn expects_rival(&self, segment: Segment, now: Instant) -> bool {
         self.unsure_since(segment).is_some() && segment.urgent_until() > Some(now)
     }
 
     /// Until when connections that this owner does not know may belong to the other one. `None`: they do not.
-    pub fn holds_resets_until(&self, segment: Segment) -> Option<Instant> {
+    pub(crate) fn holds_resets_until(&self, segment: Segment) -> Option<Instant> {
         self.unsure_since(segment).map(|since| since + MAX_HOLD_TIME)
     }
 
@@ -243,16 +243,16 @@ impl Tenure {
     }
 
     /// P7: whether this owner was away from the network for longer than the other one has waited for it.
-    pub fn returns_after(&self, reset_delay: Duration) -> bool {
+    pub(crate) fn returns_after(&self, reset_delay: Duration) -> bool {
         let was_away = matches!(self.basis(), Some(Basis::Agreed | Basis::Unconfirmed));
         self.is_contested() && was_away && self.silence > reset_delay
     }
 
-    pub fn is_contested(&self) -> bool {
+    pub(crate) fn is_contested(&self) -> bool {
         matches!(self.state, State::Contested { .. })
     }
 
-    pub fn is_unconfirmed(&self) -> bool {
+    pub(crate) fn is_unconfirmed(&self) -> bool {
         self.basis() == Some(Basis::Unconfirmed)
     }
 
@@ -267,7 +267,7 @@ impl Tenure {
         }
     }
 
-    pub fn footing(&self) -> Footing {
+    pub(crate) fn footing(&self) -> Footing {
         match self.basis() {
             Some(Basis::PeerGone) => Footing::Alone,
             Some(Basis::Unconfirmed) => Footing::Unconfirmed,
@@ -277,7 +277,7 @@ impl Tenure {
 
     /// The priority in this node's adverts. Without `preempt`, that of a blind owner is the lowest one, so that the VIP stays where
     /// clients have used it.
-    pub fn advertised(&self, priority: Priority, preempt: bool) -> Priority {
+    pub(crate) fn advertised(&self, priority: Priority, preempt: bool) -> Priority {
         if self.is_blind() && !preempt { Priority(1) } else { priority }
     }
 
@@ -286,7 +286,7 @@ impl Tenure {
     }
 
     /// When the time alone changes a step.
-    pub fn next(&self, now: Instant) -> Next {
+    pub(crate) fn next(&self, now: Instant) -> Next {
         let end = match self.state {
             State::Sole(Basis::Blind { until }) => Some(until),
             State::Backup | State::Sole(_) | State::Contested { .. } => None,

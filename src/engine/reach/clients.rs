@@ -82,7 +82,7 @@ impl Watch {
 
 impl Clients {
     /// Handles [`Input::Traffic`](crate::Input::Traffic).
-    pub fn note(&mut self, traffic: Traffic, now: Instant) {
+    pub(crate) fn note(&mut self, traffic: Traffic, now: Instant) {
         if matches!(traffic, Traffic::Delayed | Traffic::Queued) {
             self.link_is_full_until = now + FULL_LINK_TIME;
         } else if let Some(watch) = &mut self.watch {
@@ -91,7 +91,13 @@ impl Clients {
     }
 
     /// Begins or continues the watch. Without `signs`, ends it.
-    pub fn watch(&mut self, signs: Option<Signs>, config: &VipConfig, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn watch(
+        &mut self,
+        signs: Option<Signs>,
+        config: &VipConfig,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
         let before = self.watch.take();
         let mut sockets = Vec::new();
         if let Some(signs) = signs {
@@ -116,7 +122,12 @@ impl Clients {
     }
 
     /// The evidence for the verdict that follows `previous`. `None`: this node does not watch.
-    pub fn evidence(&self, reports: &Reports, previous: Option<Serving>, now: Instant) -> Option<Evidence> {
+    pub(crate) fn evidence(
+        &self,
+        reports: &Reports,
+        previous: Option<Serving>,
+        now: Instant,
+    ) -> Option<Evidence> {
         let watch = self.watch.as_ref()?;
         Some(Evidence {
             signs: watch.signs,
@@ -129,7 +140,7 @@ impl Clients {
     }
 
     /// When the time alone may change the verdict.
-    pub fn next(&self, now: Instant) -> Next {
+    pub(crate) fn next(&self, now: Instant) -> Next {
         let watch = self.watch.as_ref();
         let waited_at = watch.map(|watch| watch.since + WATCH_TIME);
         let confirmed_at = watch.and_then(|watch| watch.pending).map(|(_, at)| at + WATCH_TIME);
@@ -137,7 +148,7 @@ impl Clients {
     }
 
     /// The confirmed traffic. `None`: there was none since the watch began.
-    pub fn seen(&self) -> Option<Traffic> {
+    pub(crate) fn seen(&self) -> Option<Traffic> {
         self.watch.as_ref()?.seen
     }
 }

@@ -78,7 +78,7 @@ impl Reachability {
     // Inputs.
 
     /// Handles [`Input::Traffic`](crate::Input::Traffic).
-    pub fn note_traffic(&mut self, traffic: Traffic, facts: &Facts, view: &View) {
+    pub(crate) fn note_traffic(&mut self, traffic: Traffic, facts: &Facts, view: &View) {
         let ports = VipPorts::new(&facts.config, view);
         let counts = match traffic {
             // Other checks can tell by themselves whether the service is full or hangs.
@@ -105,13 +105,13 @@ impl Reachability {
     }
 
     /// Whether this attempt has failed, and the one before has not.
-    pub fn is_first_failure(&self, attempt: &Attempt) -> bool {
+    pub(crate) fn is_first_failure(&self, attempt: &Attempt) -> bool {
         self.observer.is_first_failure(attempt)
     }
 
     /// Notes the result of this node's own attempt, and sends a report to all members if this or another observer
     /// misses the VIP.
-    pub fn tried(&mut self, attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn tried(&mut self, attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
         let Some((owner, _)) = facts.owning_peer(view) else { return };
         let ports = VipPorts::new(&facts.config, view);
 
@@ -128,7 +128,7 @@ impl Reachability {
     }
 
     /// Stores another observer's report, if it is about the present owner.
-    pub fn receive_report(&mut self, from: NodeId, report: Observation, facts: &Facts, now: Instant) {
+    pub(crate) fn receive_report(&mut self, from: NodeId, report: Observation, facts: &Facts, now: Instant) {
         // The owner is no observer. Its reminder may arrive before this node knows the owner.
         if from == report.owner && report.missed_ms.is_none() {
             return self.proxy_port.note_reminder();
@@ -271,7 +271,7 @@ impl Reachability {
     // The owner.
 
     /// This node's verdict. `None`: it does not own the VIP, or there is no sign of a problem.
-    pub fn own_verdict(&self) -> Option<Serving> {
+    pub(crate) fn own_verdict(&self) -> Option<Serving> {
         self.verdict
     }
 

@@ -45,7 +45,7 @@ pub(super) struct Observer {
 
 impl Observer {
     /// Asks the daemon to connect to the VIP, if this node is one of its observers and the next attempt is due.
-    pub fn step(
+    pub(crate) fn step(
         &mut self,
         reports: &mut Reports,
         proxy_port: &mut ProxyPort,
@@ -95,29 +95,29 @@ impl Observer {
     }
 
     /// When [`Observer::step`] must be called again.
-    pub fn next(&self, now: Instant) -> Next {
+    pub(crate) fn next(&self, now: Instant) -> Next {
         let at = Some(self.next);
         if self.failures > 0 { Next::urgent(at, now) } else { Next::routine(at, now) }
     }
 
-    pub fn try_at(&mut self, at: Instant) {
+    pub(crate) fn try_at(&mut self, at: Instant) {
         self.next = at;
     }
 
     /// Begins to observe a new owner. VIPs that have moved together are tried in the order of their positions.
-    pub fn restart(&mut self, position: usize, now: Instant) {
+    pub(crate) fn restart(&mut self, position: usize, now: Instant) {
         self.forget_failures();
         self.has_connected = None;
         self.next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(position).unwrap_or(u32::MAX);
     }
 
     /// Stops treating closed ports as failures, until the VIP accepts a connection of this node again.
-    pub fn accept_closed_ports(&mut self) {
+    pub(crate) fn accept_closed_ports(&mut self) {
         self.was_open = false;
     }
 
     /// Whether this attempt has failed, and the one before has not.
-    pub fn is_first_failure(&self, attempt: &Attempt) -> bool {
+    pub(crate) fn is_first_failure(&self, attempt: &Attempt) -> bool {
         let has_failed = match attempt {
             Attempt::Missed { .. } => true,
             Attempt::Closed { .. } => self.was_open,
@@ -128,7 +128,7 @@ impl Observer {
 
     /// Notes the result of an attempt. If this node must send a report, returns the members that it has reached instead
     /// of the VIP.
-    pub fn tried(&mut self, attempt: Attempt, reports: &Reports, view: &View) -> Option<Vec<NodeId>> {
+    pub(crate) fn tried(&mut self, attempt: Attempt, reports: &Reports, view: &View) -> Option<Vec<NodeId>> {
         let now = view.now;
         self.has_connected = Some(attempt == Attempt::Reached);
 
@@ -154,12 +154,12 @@ impl Observer {
         }
     }
 
-    pub fn has_connected(&self) -> Option<bool> {
+    pub(crate) fn has_connected(&self) -> Option<bool> {
         self.has_connected
     }
 
     /// How long the attempts have failed. `None`: the last one did not.
-    pub fn missed_for(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn missed_for(&self, now: Instant) -> Option<Duration> {
         self.missed_since.map(|since| now.since(since))
     }
 

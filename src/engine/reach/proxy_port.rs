@@ -42,12 +42,12 @@ enum Https {
 
 impl ProxyPort {
     /// Whether failed connections to port 80 alone say nothing about this owner.
-    pub fn is_unproven(&self, owner: NodeId, ports: &VipPorts) -> bool {
+    pub(crate) fn is_unproven(&self, owner: NodeId, ports: &VipPorts) -> bool {
         !self.was_open && ports.has_only_proxy_port() && ports.worse_sockets(owner).is_empty()
     }
 
     /// Adds port 443 to the sockets of a new attempt, if that is wanted.
-    pub fn begin_attempt(&mut self, sockets: &mut Vec<SocketAddr>, owner: NodeId, ports: &VipPorts) {
+    pub(crate) fn begin_attempt(&mut self, sockets: &mut Vec<SocketAddr>, owner: NodeId, ports: &VipPorts) {
         if self.https == Https::Wanted && self.is_unproven(owner, ports) {
             self.https = Https::Closed;
             self.has_asked_for_https = true;
@@ -56,7 +56,13 @@ impl ProxyPort {
     }
 
     /// What the result of an attempt says about the owner. `is_routed`: no ARP tells a closed port from a missing address.
-    pub fn weigh(&mut self, attempt: Attempt, is_routed: bool, owner: NodeId, ports: &VipPorts) -> Attempt {
+    pub(crate) fn weigh(
+        &mut self,
+        attempt: Attempt,
+        is_routed: bool,
+        owner: NodeId,
+        ports: &VipPorts,
+    ) -> Attempt {
         if attempt == Attempt::Reached && std::mem::take(&mut self.has_asked_for_https) && !self.was_open {
             self.https = Https::Open;
             return Attempt::Answered;
@@ -81,7 +87,7 @@ impl ProxyPort {
     }
 
     /// Notes that the VIP has accepted a connection of this node. Returns true if it must report that.
-    pub fn note_connection(&mut self, owner: NodeId, ports: &VipPorts, view: &View) -> bool {
+    pub(crate) fn note_connection(&mut self, owner: NodeId, ports: &VipPorts, view: &View) -> bool {
         if ports.has_only_proxy_port() {
             self.note_open();
         }
@@ -92,7 +98,7 @@ impl ProxyPort {
 
     /// Whether this node, the owner, must report that port 80 was open. It does not pass a reminder on, or no
     /// restart would make a cluster forget a port that is now closed on purpose.
-    pub fn must_remind(&mut self, view: &View) -> bool {
+    pub(crate) fn must_remind(&mut self, view: &View) -> bool {
         if !self.has_evidence {
             return false;
         }
@@ -104,25 +110,25 @@ impl ProxyPort {
     }
 
     /// Notes that the VIP has accepted a connection of an observer.
-    pub fn note_open(&mut self) {
+    pub(crate) fn note_open(&mut self) {
         (self.was_open, self.has_evidence) = (true, true);
     }
 
-    pub fn note_reminder(&mut self) {
+    pub(crate) fn note_reminder(&mut self) {
         self.was_open = true;
     }
 
     /// Notes that the owner serves clients.
-    pub fn note_clients(&mut self) {
+    pub(crate) fn note_clients(&mut self) {
         self.https = Https::Open;
     }
 
     /// Whether this node's attempts fail although the owner works.
-    pub fn hides_service(&self, owner: NodeId, ports: &VipPorts) -> bool {
+    pub(crate) fn hides_service(&self, owner: NodeId, ports: &VipPorts) -> bool {
         self.https == Https::Open && self.is_unproven(owner, ports)
     }
 
-    pub fn note_new_owner(&mut self) {
+    pub(crate) fn note_new_owner(&mut self) {
         self.https = Https::Untried;
     }
 }

@@ -34,16 +34,16 @@ struct Report {
 }
 
 impl Reports {
-    pub fn interval(&self) -> Duration {
+    pub(crate) fn interval(&self) -> Duration {
         self.interval
     }
 
-    pub fn set_interval(&mut self, interval: Duration) {
+    pub(crate) fn set_interval(&mut self, interval: Duration) {
         self.interval = interval;
     }
 
     /// Stores an observer's report. `missed_for`: how long it has missed the VIP. `None`: it reaches the VIP.
-    pub fn note(
+    pub(crate) fn note(
         &mut self,
         observer: NodeId,
         missed_for: Option<Duration>,
@@ -68,36 +68,36 @@ impl Reports {
     }
 
     /// Number of observers that miss the VIP.
-    pub fn missed_by(&self, now: Instant) -> usize {
+    pub(crate) fn missed_by(&self, now: Instant) -> usize {
         self.missed(now).count()
     }
 
     /// Whether more observers miss the VIP than reach it, and all have had the time to report.
-    pub fn is_missed(&self, now: Instant) -> bool {
+    pub(crate) fn is_missed(&self, now: Instant) -> bool {
         let observers = self.reports.values().filter(|report| self.is_fresh(report, now)).count();
         self.missed_for(now) >= REPORT_TIMEOUT && self.missed_by(now) * 2 > observers
     }
 
     /// Time since the first report of the observers that miss the VIP.
-    pub fn missed_for(&self, now: Instant) -> Duration {
+    pub(crate) fn missed_for(&self, now: Instant) -> Duration {
         let first = self.missed(now).filter_map(|(_, report)| report.first).min();
         first.map_or(Duration::ZERO, |since| now.since(since))
     }
 
     /// Whether most observers that miss the VIP reach `node`.
-    pub fn reach(&self, node: NodeId, now: Instant) -> bool {
+    pub(crate) fn reach(&self, node: NodeId, now: Instant) -> bool {
         let reaches_node =
             |(observer, report): &(NodeId, &Report)| *observer == node || report.reaches.contains(&node);
         self.missed(now).filter(reaches_node).count() * 2 > self.missed(now).count()
     }
 
     /// Whether this observer has reported that it misses the VIP.
-    pub fn misses(&self, observer: NodeId, now: Instant) -> bool {
+    pub(crate) fn misses(&self, observer: NodeId, now: Instant) -> bool {
         self.missed(now).any(|(node, _)| node == observer)
     }
 
     /// Which observers miss an unreachable VIP, and for how long.
-    pub fn summary(&self, view: &View) -> Ineligible {
+    pub(crate) fn summary(&self, view: &View) -> Ineligible {
         let now = view.now;
         let longest = self.missed(now).map(|(_, report)| report.missed_for + now.since(report.at)).max();
         let Some(longest) = longest else { return Ineligible::Unanswered };

@@ -24,7 +24,12 @@ pub(crate) struct StandIn {
 
 impl StandIn {
     /// `refused_until`: this node would take the VIP back, and refuses it otherwise until then.
-    pub fn note_offer(&mut self, refused_until: Option<Instant>, other_owner: Option<NodeId>, now: Instant) {
+    pub(crate) fn note_offer(
+        &mut self,
+        refused_until: Option<Instant>,
+        other_owner: Option<NodeId>,
+        now: Instant,
+    ) {
         if refused_until.is_some() {
             self.offered_at = Some(now);
         }
@@ -37,17 +42,17 @@ impl StandIn {
     }
 
     /// Returns true if the takeover follows an offer.
-    pub fn note_takeover(&mut self, now: Instant) -> bool {
+    pub(crate) fn note_takeover(&mut self, now: Instant) -> bool {
         self.has_given_up = false;
         self.offered_at.take().is_some_and(|at| now.since(at) < HANDOVER_INTERVAL)
     }
 
-    pub fn note_answer(&mut self) {
+    pub(crate) fn note_answer(&mut self) {
         self.has_answered = true;
     }
 
     /// Makes this node an ordinary owner if it would have got the VIP without its offer. `is_moved_here`: by an operator, just now.
-    pub fn end_if_needless(&mut self, is_moved_here: bool, view: &View) {
+    pub(crate) fn end_if_needless(&mut self, is_moved_here: bool, view: &View) {
         let is_away = |peer: PeerFacts| !peer.is_present() || peer.is_stopping();
 
         if self.is_active(view.now)
@@ -57,30 +62,30 @@ impl StandIn {
         }
     }
 
-    pub fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         self.has_given_up = true;
     }
 
     /// An owner serves the VIP, so its next failure is a new one.
-    pub fn note_service(&mut self) {
+    pub(crate) fn note_service(&mut self) {
         self.has_given_up = false;
     }
 
-    pub fn has_given_up(&self) -> bool {
+    pub(crate) fn has_given_up(&self) -> bool {
         self.has_given_up
     }
 
     /// Whether this node, if it owns the VIP, only stands in.
-    pub fn is_active(&self, now: Instant) -> bool {
+    pub(crate) fn is_active(&self, now: Instant) -> bool {
         now < self.until
     }
 
     /// Whether this node must watch its clients.
-    pub fn awaits_answer(&self, now: Instant) -> bool {
+    pub(crate) fn awaits_answer(&self, now: Instant) -> bool {
         self.is_active(now) && !self.has_answered
     }
 
-    pub fn ends_at(&self) -> Instant {
+    pub(crate) fn ends_at(&self) -> Instant {
         self.until
     }
 }

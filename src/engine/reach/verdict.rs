@@ -21,7 +21,7 @@ pub(super) struct Signs {
 
 impl Signs {
     /// Whether one of these signs is missing from `other`.
-    pub fn has_more_than(self, other: Signs) -> bool {
+    pub(crate) fn has_more_than(self, other: Signs) -> bool {
         (self.is_missed && !other.is_missed)
             || (self.is_silent && !other.is_silent)
             || (self.is_unproven && !other.is_unproven)
@@ -49,7 +49,7 @@ impl Evidence {
     ///
     /// `is_any_better`: whether tests or observers reach another node better. It is only called if it matters, because
     /// it takes long with many members.
-    pub fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
+    pub(crate) fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
         let Signs { is_missed, is_silent, .. } = self.signs;
         let must_wait = self.is_early && !matches!(self.seen, Some(ClientServed | HttpsServed));
         // A single observer may have a problem of its own, unless its connections arrive here.
@@ -86,7 +86,7 @@ pub(super) enum Judge<'a> {
 impl<'a> Judge<'a> {
     /// The owner's verdicts can be missing, for example across a broken path. The observers do not decide for a routed VIP, because they
     /// may only lack a route.
-    pub fn of(node: NodeId, is_routed: bool, view: &'a View) -> Judge<'a> {
+    pub(crate) fn of(node: NodeId, is_routed: bool, view: &'a View) -> Judge<'a> {
         match view.of(node).reach() {
             Some(reach) => Judge::Owner(reach),
             None if is_routed => Judge::Nobody,

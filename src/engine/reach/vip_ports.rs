@@ -24,7 +24,7 @@ pub(crate) struct VipPorts<'a> {
 }
 
 impl<'a> VipPorts<'a> {
-    pub fn new(config: &'a VipConfig, view: &'a View<'a>) -> VipPorts<'a> {
+    pub(crate) fn new(config: &'a VipConfig, view: &'a View<'a>) -> VipPorts<'a> {
         VipPorts { config, view, table: &view.node.ports.table }
     }
 
@@ -38,18 +38,18 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Whether [`PROXY_PORT`] is only tested because a process with `is_proxy` listens there.
-    pub fn is_proxied(&self) -> bool {
+    pub(crate) fn is_proxied(&self) -> bool {
         self.view.node.host.proxied.get(&self.config.id) == Some(&true)
     }
 
     /// Whether that port is all that the tests know of the service.
-    pub fn has_only_proxy_port(&self) -> bool {
+    pub(crate) fn has_only_proxy_port(&self) -> bool {
         let mut own = self.view.node.host.sockets.iter().map(SocketAddr::port);
         self.is_proxied() && (self.config.ignores_nginx || own.all(|port| port == PROXY_PORT))
     }
 
     /// Whether any port belongs to the VIP's service.
-    pub fn has_service(&self) -> bool {
+    pub(crate) fn has_service(&self) -> bool {
         !self.config.ignores_nginx || self.is_proxied()
     }
 
@@ -61,17 +61,17 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Those of a node's sockets that belong to the VIP's service.
-    pub fn of_service(&self, sockets: &[SocketAddr]) -> Vec<SocketAddr> {
+    pub(crate) fn of_service(&self, sockets: &[SocketAddr]) -> Vec<SocketAddr> {
         sockets.iter().copied().filter(|socket| self.is_of_service(socket.port())).collect()
     }
 
     /// The same for the sockets in another node's record.
-    pub fn sockets_of(&self, node: NodeId) -> Vec<SocketAddr> {
+    pub(crate) fn sockets_of(&self, node: NodeId) -> Vec<SocketAddr> {
         self.view.of(node).record().map(|record| self.of_service(&record.sockets)).unwrap_or_default()
     }
 
     /// Whether [`PROXY_PORT`] is open on any node. If not, the site may only serve HTTPS.
-    pub fn is_proxy_port_in_use(&self) -> bool {
+    pub(crate) fn is_proxy_port_in_use(&self) -> bool {
         self.config.ips.iter().any(|ip| self.table.is_open_somewhere(SocketAddr::new(*ip, PROXY_PORT)))
     }
 
@@ -86,7 +86,7 @@ impl<'a> VipPorts<'a> {
     }
 
     /// A note for each port that the owner has always had closed in one subnet, although another node has it open there.
-    pub fn notes(&self, owner: NodeId) -> Vec<String> {
+    pub(crate) fn notes(&self, owner: NodeId) -> Vec<String> {
         let mut notes = Vec::new();
         for port in self.table.of(owner) {
             let is_worse = port.access.is_worse_than(self.table.best_like(port));
@@ -115,13 +115,13 @@ impl<'a> VipPorts<'a> {
     }
 
     /// The VIP's addresses with the ports that are more open on some other node than on `node`.
-    pub fn worse_sockets(&self, node: NodeId) -> Vec<SocketAddr> {
+    pub(crate) fn worse_sockets(&self, node: NodeId) -> Vec<SocketAddr> {
         let is_worse = |port: &&Port| port.access.is_worse_than(self.table.best_like(port));
         self.sockets_in(self.of(node).filter(is_worse).map(|port| (port.net, port.port)))
     }
 
     /// The VIP's sockets that should be open on its owner, because their ports are open on some node.
-    pub fn expected_open(&self, owner: NodeId) -> Vec<SocketAddr> {
+    pub(crate) fn expected_open(&self, owner: NodeId) -> Vec<SocketAddr> {
         let mut open =
             self.sockets_in(self.table.accepted().filter(|(net, port)| !self.is_unused(*net, *port)));
         // A service that only listens on the VIP accepts no port test, but a firewall still makes a difference.
@@ -131,13 +131,13 @@ impl<'a> VipPorts<'a> {
     }
 
     /// The node's own addresses in the VIP's subnets.
-    pub fn addresses_of(&self, node: NodeId) -> Vec<IpAddr> {
+    pub(crate) fn addresses_of(&self, node: NodeId) -> Vec<IpAddr> {
         let nets = self.view.of(node).subnets();
         nets.iter().filter(|net| self.is_in(net)).map(IpNet::addr).collect()
     }
 
     /// The node's addresses that this node can test, but has not reached since then.
-    pub fn unreached_since(&self, node: NodeId, since: Instant) -> Vec<IpAddr> {
+    pub(crate) fn unreached_since(&self, node: NodeId, since: Instant) -> Vec<IpAddr> {
         let ports = &self.view.node.ports;
         let mut addresses = self.addresses_of(node);
         addresses.retain(|address| ports.subnets.all().iter().any(|net| net.contains(address)));
@@ -146,12 +146,12 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Whether a test of the node was refused, dropped or unanswered.
-    pub fn is_any_closed(&self, node: NodeId) -> bool {
+    pub(crate) fn is_any_closed(&self, node: NodeId) -> bool {
         self.table.of(node).iter().any(|port| !port.access.is_open() && self.matters(port))
     }
 
     /// Whether this node has tests, and they pass. `with_proxy_port`: [`PROXY_PORT`] counts even if no node has it open now.
-    pub fn are_own_open(&self, with_proxy_port: bool) -> bool {
+    pub(crate) fn are_own_open(&self, with_proxy_port: bool) -> bool {
         let counts = |port: &&Port| {
             self.matters(port) || (with_proxy_port && port.port == PROXY_PORT && self.is_in(&port.net))
         };
@@ -163,7 +163,7 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Whether the node's service has not accepted the last test, although that of this node accepts tests.
-    pub fn has_stopped_accepting(&self, node: NodeId) -> bool {
+    pub(crate) fn has_stopped_accepting(&self, node: NodeId) -> bool {
         let accepts_here =
             self.of(self.view.me()).any(|port| port.port > 0 && port.access == Access::Accepted);
         let mut theirs = self.view.node.ports.accepting(node).map(|socket| socket.port());
@@ -179,18 +179,18 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Whether the node's service has tested ports, and none of them is open.
-    pub fn are_all_closed(&self, node: NodeId) -> bool {
+    pub(crate) fn are_all_closed(&self, node: NodeId) -> bool {
         let mut ports = self.of(node).filter(|port| port.port > 0).peekable();
         ports.peek().is_some() && ports.all(|port| !port.access.is_open())
     }
 
     /// Whether one of the node's own addresses does not answer at all.
-    pub fn is_any_silent(&self, node: NodeId) -> bool {
+    pub(crate) fn is_any_silent(&self, node: NodeId) -> bool {
         self.of(node).any(|port| port.access == Access::Silent)
     }
 
     /// The node's first port that is worse than on `owner`, which serves clients, or otherwise than on the best node.
-    pub fn blockage(&self, node: NodeId, owner: Option<NodeId>) -> Option<Blockage> {
+    pub(crate) fn blockage(&self, node: NodeId, owner: Option<NodeId>) -> Option<Blockage> {
         let is_worse = |port: &&Port| match owner.and_then(|owner| self.table.same_on(owner, port)) {
             Some(of_owner) => !port.access.is_open() && port.access < of_owner,
             None => port.access.is_worse_than(self.table.best_like(port)),
@@ -202,7 +202,7 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Whether the node will soon have results that it lacks now, because it has just started.
-    pub fn is_untested(&self, node: NodeId) -> bool {
+    pub(crate) fn is_untested(&self, node: NodeId) -> bool {
         let has_ports = |node| self.of(node).any(|port| port.port > 0);
         let serves_ports = self.view.node.host.sockets.iter().any(|own| self.is_of_service(own.port()));
         let lacks_results = self.of(node).next().is_none() || (serves_ports && !has_ports(node));
@@ -210,7 +210,7 @@ impl<'a> VipPorts<'a> {
     }
 
     /// Whether port tests show that that node is better than this one, or has all ports open. `None`: there are no tests.
-    pub fn are_better_on(&self, node: NodeId) -> Option<bool> {
+    pub(crate) fn are_better_on(&self, node: NodeId) -> Option<bool> {
         self.of(node).next().and(self.of(self.view.me()).next())?;
         let pairs = || self.of(self.view.me()).map(|port| (port.access, self.table.same_on(node, port)));
         let is_any_better =

@@ -17,12 +17,16 @@ pub(super) struct MemberList<'a> {
 }
 
 impl<'a> MemberList<'a> {
-    pub fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> MemberList<'a> {
+    pub(crate) fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> MemberList<'a> {
         MemberList { view, vips, routers }
     }
 
     /// All members, by name. `own`: the record that this node has published. `removal`: how an absent node can be removed.
-    pub fn rows(&self, own: &MemberRecord, removal: impl Fn(NodeId) -> Option<Removal>) -> Vec<Member> {
+    pub(crate) fn rows(
+        &self,
+        own: &MemberRecord,
+        removal: impl Fn(NodeId) -> Option<Removal>,
+    ) -> Vec<Member> {
         let election = self.view.election;
         let mut rows = vec![self.row(self.view.own(), own, &removal)];
 

@@ -91,7 +91,7 @@ impl Engine {
 
     /// How well the present mode protects the VIPs against two owners and against none, for people to read.
     #[must_use]
-    pub fn protection(&self) -> String {
+    pub(crate) fn protection(&self) -> String {
         let is_strict = self.election.voters.set().is_some_and(|set| set.strict);
         match self.election.voters.mode() {
             Mode::Joining => "this node owns no VIP until it has received the voter set".into(),

@@ -17,7 +17,7 @@ pub(super) struct Votes {
 }
 
 impl Votes {
-    pub fn of(view: &View) -> Votes {
+    pub(crate) fn of(view: &View) -> Votes {
         let mut votes = Votes::default();
         let election = view.election;
         let (Some(set), Some(seats)) = (election.voters.set(), election.voters.seats()) else { return votes };

@@ -24,11 +24,11 @@ pub(crate) struct Warnings<'a> {
 }
 
 impl<'a> Warnings<'a> {
-    pub fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> Warnings<'a> {
+    pub(crate) fn new(view: &'a View<'a>, vips: &'a Vips, routers: &'a VirtualRouters) -> Warnings<'a> {
         Warnings { view, vips, routers }
     }
 
-    pub fn all(&self) -> Vec<Problem> {
+    pub(crate) fn all(&self) -> Vec<Problem> {
         let view = self.view;
         let View { election, now, .. } = *self.view;
         let is_allowed = |node| self.vips.iter().any(|vip| vip.fitness(view).allows(node));

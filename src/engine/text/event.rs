@@ -184,7 +184,7 @@ pub(crate) enum VipNotice {
 
 impl VipNotice {
     /// The event for the VIP or virtual router with this name.
-    pub fn of(self, name: &str) -> Notice {
+    pub(crate) fn of(self, name: &str) -> Notice {
         Notice::Vip(name.to_owned(), self)
     }
 }

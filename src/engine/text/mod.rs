@@ -1,4 +1,4 @@
 //! The texts that operators read: reasons for decisions, and events in the log.
 
 pub(crate) mod event;
-pub mod reason;
+pub(crate) mod reason;

@@ -11,7 +11,7 @@ use thiserror::Error as Text;
 
 /// Why this node must not own a VIP, or be the master of a virtual router.
 #[derive(Clone, Debug, PartialEq, Eq, Text)]
-pub enum Ineligible {
+pub(crate) enum Ineligible {
     #[error("a witness never owns a VIP")]
     Witness,
     #[error("this node was removed from the cluster")]
@@ -88,7 +88,7 @@ pub(crate) enum Blockage {
 
 impl Blockage {
     /// A node without one of its links still serves the clients on the others.
-    pub fn degree(self) -> Degree {
+    pub(crate) fn degree(self) -> Degree {
         if self == Blockage::Link { Degree::Page } else { Degree::Down }
     }
 }
@@ -116,7 +116,7 @@ pub(crate) enum Cause {
 
 /// Why an owner stops serving a VIP.
 #[derive(Clone, Debug, PartialEq, Eq, Text)]
-pub enum Handover {
+pub(crate) enum Handover {
     #[error("lease expired")]
     LeaseExpired,
     #[error("{0}")]

@@ -60,7 +60,7 @@ const FAILED_AFTER_ADVERTS: u32 = 6;
 /// In two-node mode, an owner's kernel answers for its VIPs for this long after the daemon's last step.
 pub const SELF_LEASE: Duration = Duration::from_millis(2500);
 /// Interval between two ARP probes before a takeover, of a VIP or of the gateway.
-pub const FAST_PROBE: Duration = Duration::from_millis(20);
+pub(crate) const FAST_PROBE: Duration = Duration::from_millis(20);
 /// Minimum interval between two tests of any VIPs by observers, or by probes during a conflict.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(40);
 /// Time for which an answer to an ARP probe counts.
@@ -78,7 +78,7 @@ const MAX_IDLE_ADVERTS_PER_SECOND: usize = 10;
 /// Interval between two adverts to the same member if neither node votes, in seconds: one for every 10 members,
 /// rounded up, from 1 to 255.
 #[must_use]
-pub fn idle_pause(members: usize) -> u8 {
+pub(crate) fn idle_pause(members: usize) -> u8 {
     u8::try_from(members.div_ceil(MAX_IDLE_ADVERTS_PER_SECOND)).unwrap_or(u8::MAX).max(1)
 }
 
@@ -137,7 +137,7 @@ impl Timers {
 
     /// Like [`Timers::holder`], for a voter with the lease `voter`: the shorter of the two leases counts.
     #[must_use]
-    pub fn holder_of(&self, voter: Duration) -> Duration {
+    pub(crate) fn holder_of(&self, voter: Duration) -> Duration {
         let micros = micros(self.lease.min(voter));
         let slow = micros * (1_000_000 - DRIFT_PPM) / (1_000_000 + DRIFT_PPM);
         Duration::from_micros(slow).saturating_sub(LEASE_MARGIN)
@@ -161,7 +161,7 @@ impl Timers {
     /// Time for which a host does not count after it was last taken for a copy (V1, V8): 5 s, or [`Timers::silence`] if
     /// that is longer. After a network failure, nodes need up to 4 s to connect to both hosts again.
     #[must_use]
-    pub fn copy_timeout(&self) -> Duration {
+    pub(crate) fn copy_timeout(&self) -> Duration {
         self.silence().max(Duration::from_secs(5))
     }
 
@@ -188,7 +188,7 @@ impl Timers {
     /// Time without an advert after which a peer is suspect: 3 adverts. With two voters, the other one then sends ARP
     /// probes.
     #[must_use]
-    pub fn suspect_after(&self) -> Duration {
+    pub(crate) fn suspect_after(&self) -> Duration {
         self.advert * (FAILED_AFTER_ADVERTS / 2)
     }
 }

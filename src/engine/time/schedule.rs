@@ -20,22 +20,22 @@ pub(crate) struct Next {
 
 impl Next {
     /// Work that must be done on time. If it has become due during this step, it follows with the next advert.
-    pub fn urgent(at: Option<Instant>, now: Instant) -> Next {
+    pub(crate) fn urgent(at: Option<Instant>, now: Instant) -> Next {
         if at > Some(now) { Next { deadline: at, routine: None } } else { Next::routine(at, now) }
     }
 
     /// Work that can wait for the next regular advert.
-    pub fn routine(at: Option<Instant>, now: Instant) -> Next {
+    pub(crate) fn routine(at: Option<Instant>, now: Instant) -> Next {
         Next { deadline: at.map(|at| at.max(now) + MAX_ROUTINE_DELAY), routine: at }
     }
 
     /// Conditions change at these times. Times in the past have had their effect, and are ignored.
-    pub fn changes(times: &[Option<Instant>], now: Instant) -> Next {
+    pub(crate) fn changes(times: &[Option<Instant>], now: Instant) -> Next {
         Next { deadline: times.iter().flatten().copied().filter(|at| *at > now).min(), routine: None }
     }
 
     /// The earlier times of both.
-    pub fn min(self, other: Next) -> Next {
+    pub(crate) fn min(self, other: Next) -> Next {
         Next {
             deadline: earlier(self.deadline, other.deadline),
             routine: earlier(self.routine, other.routine),
@@ -64,51 +64,51 @@ pub(crate) struct Schedule {
 
 impl Schedule {
     /// Makes a schedule for this number of VIPs. All are due.
-    pub fn new(vips: usize) -> Schedule {
+    pub(crate) fn new(vips: usize) -> Schedule {
         let queue = Queue { times: vec![None; vips], order: BTreeSet::new() };
         Schedule { are_all_due: true, deadlines: queue.clone(), routine: queue }
     }
 
     /// Makes the VIP due at once.
-    pub fn mark(&mut self, vip: usize) {
+    pub(crate) fn mark(&mut self, vip: usize) {
         self.deadlines.set(vip, Some(Instant::default()));
     }
 
     /// Makes the VIP due with the next regular advert.
-    pub fn mark_soon(&mut self, vip: usize) {
+    pub(crate) fn mark_soon(&mut self, vip: usize) {
         self.routine.set(vip, Some(Instant::default()));
     }
 
-    pub fn mark_all(&mut self) {
+    pub(crate) fn mark_all(&mut self) {
         self.are_all_due = true;
     }
 
     /// Makes the VIPs due that have routine work.
-    pub fn mark_routine(&mut self, now: Instant) {
+    pub(crate) fn mark_routine(&mut self, now: Instant) {
         for vip in self.routine.due(now) {
             self.mark(vip);
         }
     }
 
-    pub fn are_all_due(&self) -> bool {
+    pub(crate) fn are_all_due(&self) -> bool {
         self.are_all_due
     }
 
     /// The VIPs that are due, in their order. The caller steps each one, and passes the result to [`Schedule::set`].
-    pub fn take_due(&mut self, now: Instant) -> Vec<usize> {
+    pub(crate) fn take_due(&mut self, now: Instant) -> Vec<usize> {
         if std::mem::take(&mut self.are_all_due) {
             return (0..self.deadlines.times.len()).collect();
         }
         self.deadlines.due(now)
     }
 
-    pub fn set(&mut self, vip: usize, next: Next) {
+    pub(crate) fn set(&mut self, vip: usize, next: Next) {
         self.deadlines.set(vip, next.deadline);
         self.routine.set(vip, next.routine);
     }
 
     /// When the next VIP is due. `None`: never, unless something changes.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         if self.are_all_due {
             return Some(Instant::default());
         }

@@ -29,42 +29,42 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    pub fn new(election: &'a Election, node: &'a Node, vips: usize, now: Instant) -> View<'a> {
+    pub(crate) fn new(election: &'a Election, node: &'a Node, vips: usize, now: Instant) -> View<'a> {
         let priority = node.health.priority(node.config.base(), None, node.trust(now));
         View { election, node, vips, now, priority }
     }
 
-    pub fn me(&self) -> NodeId {
+    pub(crate) fn me(&self) -> NodeId {
         self.election.me
     }
 
     /// See [`Election::name_of`].
-    pub fn name_of(&self, node: NodeId) -> String {
+    pub(crate) fn name_of(&self, node: NodeId) -> String {
         self.election.name_of(node)
     }
 
     /// Whether this node is a witness, which votes but never owns a VIP.
-    pub fn is_witness(&self) -> bool {
+    pub(crate) fn is_witness(&self) -> bool {
         self.election.is_witness(self.me())
     }
 
     /// See [`Node::votes`].
-    pub fn votes(&self) -> bool {
+    pub(crate) fn votes(&self) -> bool {
         self.node.votes(self.election)
     }
 
     /// See [`Election::is_alive`].
-    pub fn is_alive(&self, node: NodeId) -> bool {
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
         self.election.is_alive(node, self.now)
     }
 
     /// False just after a change of the voters. A VIP that is handed over then has no owner until this is true.
-    pub fn admits_new_owners(&self) -> bool {
+    pub(crate) fn admits_new_owners(&self) -> bool {
         self.election.admits_new_owners_at().is_some_and(|at| at <= self.now)
     }
 
     /// What is true of this or another node.
-    pub fn of(&self, node: NodeId) -> PeerFacts<'_> {
+    pub(crate) fn of(&self, node: NodeId) -> PeerFacts<'_> {
         if node == self.me() {
             return self.own();
         }
@@ -72,32 +72,32 @@ impl<'a> View<'a> {
     }
 
     /// What is true of this node.
-    pub fn own(&self) -> PeerFacts<'_> {
+    pub(crate) fn own(&self) -> PeerFacts<'_> {
         PeerFacts::new(self.me(), None, self)
     }
 
     /// All other nodes from which something has arrived, by ID.
-    pub fn peers(&self) -> impl Iterator<Item = PeerFacts<'_>> {
+    pub(crate) fn peers(&self) -> impl Iterator<Item = PeerFacts<'_>> {
         self.election.peers.iter().map(|(node, peer)| PeerFacts::new(node, Some(peer), self))
     }
 
     /// The other members from which adverts arrive, and then this node.
-    pub fn active(&self) -> impl Iterator<Item = PeerFacts<'_>> {
+    pub(crate) fn active(&self) -> impl Iterator<Item = PeerFacts<'_>> {
         self.peers().filter(|peer| peer.is_alive() && !peer.has_left()).chain([self.own()])
     }
 
     /// Whether the node can own nothing because two others decide between them.
-    pub fn is_third(&self, node: NodeId) -> bool {
+    pub(crate) fn is_third(&self, node: NodeId) -> bool {
         self.election.voters.mode() == Mode::TwoNode && !self.election.voters.is_voter(node)
     }
 
     /// The number of VIPs, as a factor for a duration.
-    pub fn vip_factor(&self) -> u32 {
+    pub(crate) fn vip_factor(&self) -> u32 {
         u32::try_from(self.vips).unwrap_or(u32::MAX)
     }
 
     /// H6: time after which a request is given up.
-    pub fn request_timeout(&self) -> Duration {
+    pub(crate) fn request_timeout(&self) -> Duration {
         self.election.lease.request_timeout(self.vips)
     }
 }

@@ -58,16 +58,16 @@ impl<'a> PeerFacts<'a> {
         PeerFacts { node, peer, view }
     }
 
-    pub fn node(self) -> NodeId {
+    pub(crate) fn node(self) -> NodeId {
         self.node
     }
 
-    pub fn is_me(self) -> bool {
+    pub(crate) fn is_me(self) -> bool {
         // A second host with this node's key appears as a peer with the same ID.
         self.peer.is_none() && self.node == self.view.me()
     }
 
-    pub fn fingerprint(self) -> Fingerprint {
+    pub(crate) fn fingerprint(self) -> Fingerprint {
         let flags = [
             self.is_alive(),
             self.is_relayed(),
@@ -85,7 +85,7 @@ impl<'a> PeerFacts<'a> {
     // Presence.
 
     /// Whether its adverts arrive directly.
-    pub fn is_alive(self) -> bool {
+    pub(crate) fn is_alive(self) -> bool {
         match self.peer {
             Some(peer) => peer.alive(&self.view.election.timers, self.view.now),
             None => self.is_me(),
@@ -93,38 +93,38 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether it still acts by an earlier voter set, so that the voters refuse its requests (S1).
-    pub fn has_old_voters(self) -> bool {
+    pub(crate) fn has_old_voters(self) -> bool {
         let own = self.view.election.voters.stamp().version;
         self.peer.is_some_and(|peer| peer.voters().version < own) && self.is_alive()
     }
 
     /// Whether its adverts arrive through a voter.
-    pub fn is_relayed(self) -> bool {
+    pub(crate) fn is_relayed(self) -> bool {
         self.peer.is_some_and(|peer| peer.relayed_by(self.view.now).is_some())
     }
 
     /// Whether its adverts arrive, directly or through a voter.
-    pub fn is_present(self) -> bool {
+    pub(crate) fn is_present(self) -> bool {
         self.is_alive() || self.is_relayed()
     }
 
     /// Whether another node has left the cluster for good.
-    pub fn has_left(self) -> bool {
+    pub(crate) fn has_left(self) -> bool {
         self.peer.is_some_and(Peer::left)
     }
 
     /// Whether another node has announced that its daemon ends.
-    pub fn is_stopping(self) -> bool {
+    pub(crate) fn is_stopping(self) -> bool {
         self.peer.is_some_and(Peer::is_stopping)
     }
 
     /// Time since its last direct advert. `None`: there was none.
-    pub fn silence(self) -> Option<Duration> {
+    pub(crate) fn silence(self) -> Option<Duration> {
         Some(self.view.now.since(self.peer?.last_advert_at()?))
     }
 
     /// Its presence, as `haclusterd members` shows it.
-    pub fn state(self) -> MemberState {
+    pub(crate) fn state(self) -> MemberState {
         if self.has_left() {
             return MemberState::Left;
         }
@@ -149,7 +149,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// When its presence or its health has last changed.
-    pub fn changed_at(self) -> Instant {
+    pub(crate) fn changed_at(self) -> Instant {
         match self.peer {
             Some(peer) => peer.changed_at(),
             None if self.is_me() => self.view.node.health.changed_at(),
@@ -158,7 +158,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// How long this node has known its present incarnation. Zero while its record is that of another one.
-    pub fn known_for(self) -> Duration {
+    pub(crate) fn known_for(self) -> Duration {
         match (self.peer, self.record()) {
             (Some(peer), Some(record)) if peer.incarnation() == Some(record.incarnation) => {
                 peer.known_for(self.view.now)
@@ -169,7 +169,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether it is known to get no adverts of `other`.
-    pub fn misses(self, other: NodeId) -> bool {
+    pub(crate) fn misses(self, other: NodeId) -> bool {
         match self.peer {
             Some(_) => self.broken_paths().any(|missed| missed == other),
             None => !self.view.is_alive(other),
@@ -184,7 +184,7 @@ impl<'a> PeerFacts<'a> {
 
     /// Whether it runs, but may be about to become a candidate, because a check has no result or has only just passed, or
     /// because it is about to become the third voter.
-    pub fn is_getting_ready(self) -> bool {
+    pub(crate) fn is_getting_ready(self) -> bool {
         let view = self.view;
         if !self.is_alive() || self.health() == Some(Health::Failed) {
             return false;
@@ -196,7 +196,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether it is starting, stopping or getting new settings, so that its bids say nothing lasting.
-    pub fn is_changing(self) -> bool {
+    pub(crate) fn is_changing(self) -> bool {
         if !self.is_alive() || self.is_in_standby() {
             return false;
         }
@@ -205,18 +205,18 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// The bids of another node's last advert, however old.
-    pub fn bids(self) -> &'a [Bid] {
+    pub(crate) fn bids(self) -> &'a [Bid] {
         self.peer.map_or(&[], Peer::bids)
     }
 
     // Configuration.
 
     /// What another node has published about itself. `None`: that has not arrived.
-    pub fn record(self) -> Option<&'a MemberRecord> {
+    pub(crate) fn record(self) -> Option<&'a MemberRecord> {
         self.peer?.record()
     }
 
-    pub fn is_in_standby(self) -> bool {
+    pub(crate) fn is_in_standby(self) -> bool {
         match self.record() {
             Some(record) => record.standby,
             None => self.is_me() && self.view.node.standby,
@@ -224,7 +224,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether it is known to have other VIPs or timers than this node.
-    pub fn config_differs(self) -> bool {
+    pub(crate) fn config_differs(self) -> bool {
         let own = &self.view.node.config.record;
         self.record().is_some_and(|record| {
             record.config_digest != own.config_digest || record.settings != own.settings
@@ -232,14 +232,14 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// `None`: it reports no such virtual router.
-    pub fn router(self, id: VipId) -> Option<RouterRank> {
+    pub(crate) fn router(self, id: VipId) -> Option<RouterRank> {
         self.readiness()?.router(id)
     }
 
     // Checks.
 
     /// The worst result of its checks. `None`: its record has not arrived.
-    pub fn health(self) -> Option<Health> {
+    pub(crate) fn health(self) -> Option<Health> {
         if self.is_me() {
             return Some(self.view.node.health.checks.health());
         }
@@ -247,7 +247,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether one of its checks has neither passed nor failed yet.
-    pub fn has_unproven_check(self) -> bool {
+    pub(crate) fn has_unproven_check(self) -> bool {
         match self.record() {
             Some(record) => record.checks.iter().any(CheckState::is_unproven),
             None => self.is_me() && self.view.node.health.checks.states().iter().any(CheckState::is_unproven),
@@ -255,12 +255,12 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Another node's check of this name, if that has failed.
-    pub fn failed_check(self, name: &str) -> Option<&'a CheckState> {
+    pub(crate) fn failed_check(self, name: &str) -> Option<&'a CheckState> {
         self.record()?.checks.iter().find(|check| check.name == name && check.health == Health::Failed)
     }
 
     /// How badly its checks fail, also if that only lowers its priority.
-    pub fn failure(self) -> Option<Degree> {
+    pub(crate) fn failure(self) -> Option<Degree> {
         if self.is_me() {
             return self.view.node.health.checks.failure(None);
         }
@@ -273,7 +273,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// How long it will still be in hold-down for any VIP. Zero: it is not.
-    pub fn held_down(self) -> Duration {
+    pub(crate) fn held_down(self) -> Duration {
         match self.peer {
             Some(peer) => peer.held_down(self.view.now),
             None if self.is_me() => self.view.node.health.held_down(None, self.view.now),
@@ -282,7 +282,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// How well it can serve a VIP that names no checks.
-    pub fn standing(self) -> Standing {
+    pub(crate) fn standing(self) -> Standing {
         if self.is_me() {
             return self.own_standing(None, self.view.priority.is_none());
         }
@@ -298,7 +298,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// How well it can serve this VIP. `trust` only concerns this node's checks.
-    pub fn standing_for(self, vip: &VipConfig, trust: Trust) -> Standing {
+    pub(crate) fn standing_for(self, vip: &VipConfig, trust: Trust) -> Standing {
         if self.is_me() {
             let node = self.view.node;
             let priority = node.health.priority(node.config.base(), vip.tracks(), trust);
@@ -339,14 +339,14 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether it has reported how badly the VIP's checks fail.
-    pub fn details_failure(self, vip: VipId) -> bool {
+    pub(crate) fn details_failure(self, vip: VipId) -> bool {
         self.is_me() || self.findings().is_some_and(|(findings, _)| findings.of_vip(vip).failure.is_some())
     }
 
     // The checks of one VIP or virtual router, which names these `tracks`.
 
     /// The worst degree in which a check of the VIP fails there, whatever its weight and `strict_health` say.
-    pub fn worst_degree(self, tracks: Option<&[Track]>) -> Option<Degree> {
+    pub(crate) fn worst_degree(self, tracks: Option<&[Track]>) -> Option<Degree> {
         if self.is_me() {
             return self.view.node.health.checks.worst_degree(tracks);
         }
@@ -360,7 +360,7 @@ impl<'a> PeerFacts<'a> {
 
     /// When a failed check of the VIP has last recovered on another node. While its record still has the failure, that is `otherwise`,
     /// because adverts can be faster. `None`: no check has failed.
-    pub fn recovered_at(self, tracks: Option<&[Track]>, otherwise: Instant) -> Option<Instant> {
+    pub(crate) fn recovered_at(self, tracks: Option<&[Track]>, otherwise: Instant) -> Option<Instant> {
         if self.check_of(tracks, Health::Failed).is_some() {
             return Some(otherwise);
         }
@@ -370,12 +370,12 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// When another node's daemon has started, at the latest. `None`: it has sent no advert.
-    pub fn started_at(self) -> Option<Instant> {
+    pub(crate) fn started_at(self) -> Option<Instant> {
         self.peer?.started_at()
     }
 
     /// Whether a check of the VIP has no result there.
-    pub fn lacks_result(self, tracks: Option<&[Track]>) -> bool {
+    pub(crate) fn lacks_result(self, tracks: Option<&[Track]>) -> bool {
         if self.is_me() {
             return self.view.node.health.checks.health_of(tracks) == Health::Unknown;
         }
@@ -383,7 +383,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// What another node reports against the VIP. `None`: nothing, or only a check that does not count for it.
-    pub fn problem(self, tracks: Option<&[Track]>) -> Option<&'a str> {
+    pub(crate) fn problem(self, tracks: Option<&[Track]>) -> Option<&'a str> {
         let record = self.record()?;
 
         // The record's own reason is the only one in full length.
@@ -410,7 +410,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether the VIP's service answers there although a check is down, for example that of its log disk.
-    pub fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
+    pub(crate) fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
         let View { node, now, .. } = *self.view;
         if self.is_me() {
             return node.health.checks.shows_answers(vip, tracks, node.trust(now));
@@ -422,7 +422,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// G11: whether a check without a weight gets no answer from its gateway. It counts as passed, except for the verdict.
-    pub fn has_excused_outage(self, tracks: Option<&[Track]>) -> bool {
+    pub(crate) fn has_excused_outage(self, tracks: Option<&[Track]>) -> bool {
         if self.is_me() {
             return self.view.node.health.checks.has_excused_outage(tracks);
         }
@@ -444,12 +444,12 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether the service of this virtual router is known to be down there.
-    pub fn is_router_dead(self, router: VipId, tracks: Option<&[Track]>) -> bool {
+    pub(crate) fn is_router_dead(self, router: VipId, tracks: Option<&[Track]>) -> bool {
         self.worst_degree(tracks) == Some(Degree::Down) && !self.answers_anyway(router, tracks)
     }
 
     /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.
-    pub fn findings(self) -> Option<(&'a Findings, Instant)> {
+    pub(crate) fn findings(self) -> Option<(&'a Findings, Instant)> {
         let (findings, at) = self.peer?.findings()?;
         (self.view.now.since(at) < self.lifetime(Duration::ZERO)).then_some((findings, at))
     }
@@ -457,7 +457,7 @@ impl<'a> PeerFacts<'a> {
     // Network.
 
     /// Its own address in each subnet of the VIPs.
-    pub fn subnets(self) -> Vec<IpNet> {
+    pub(crate) fn subnets(self) -> Vec<IpNet> {
         match self.reach() {
             Some(reach) => ports::subnets(&reach.addresses).collect(),
             None if self.is_me() => self.view.node.ports.subnets.all().to_vec(),
@@ -466,23 +466,23 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Whether another node reports that a further interface of the VIP is down.
-    pub fn has_link_down(self, vip: VipId) -> bool {
+    pub(crate) fn has_link_down(self, vip: VipId) -> bool {
         self.reach().is_some_and(|reach| reach.links_down.binary_search(&vip).is_ok())
     }
 
     /// Whether another node reports that some host answers it in the subnet of this address of its own.
-    pub fn has_neighbor_at(self, address: IpAddr) -> bool {
+    pub(crate) fn has_neighbor_at(self, address: IpAddr) -> bool {
         let result = PortTest { node: self.node, socket: (address, 0).into(), access: Access::Accepted };
         self.reach().is_some_and(|reach| reach.tests.contains(&result))
     }
 
     /// Whether it is one of two voters, and its gateway does not answer.
-    pub fn misses_gateway(self) -> bool {
+    pub(crate) fn misses_gateway(self) -> bool {
         self.readiness().is_some_and(|readiness| readiness.misses_gateway)
     }
 
     /// Another node's port tests, and the state of its VIPs. `None`: it has reported nothing lately.
-    pub fn reach(self) -> Option<&'a Reach> {
+    pub(crate) fn reach(self) -> Option<&'a Reach> {
         let (reach, at) = self.peer?.reach()?;
         (self.view.now.since(at) < self.lifetime(TRY_INTERVAL)).then_some(reach)
     }

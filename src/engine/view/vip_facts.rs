@@ -33,16 +33,16 @@ pub(crate) struct Facts {
 
 impl Facts {
     /// Whether this node owns the VIP, or is still handing it over.
-    pub fn is_held(&self) -> bool {
+    pub(crate) fn is_held(&self) -> bool {
         matches!(self.phase, Phase::Owner { .. } | Phase::Releasing { .. })
     }
 
-    pub fn owner_node(&self) -> Option<NodeId> {
+    pub(crate) fn owner_node(&self) -> Option<NodeId> {
         self.owner.map(|(node, _)| node)
     }
 
     /// The owner and its term, if that is another node.
-    pub fn owning_peer(&self, view: &View) -> Option<(NodeId, Term)> {
+    pub(crate) fn owning_peer(&self, view: &View) -> Option<(NodeId, Term)> {
         self.owner.filter(|(node, _)| *node != view.me())
     }
 }

@@ -5,7 +5,7 @@
 //! - With two voters, this also holds if the other node answers. Its kernel does so even if its daemon hangs.
 //! - If the VIP has an owner, repeated answers by any other host are a conflict.
 
-pub use crate::time::FAST_PROBE as FAST;
+pub(crate) use crate::time::FAST_PROBE as FAST;
 
 use crate::time::{ANSWER_TTL, Instant};
 use haclusterd_proto::MacAddr;
@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 /// Shortest interval between two probes of a VIP that this node does not take over.
-pub const SLOW: Duration = Duration::from_secs(2);
+pub(crate) const SLOW: Duration = Duration::from_secs(2);
 /// Number of probes without an answer after which no host has the VIP. If 20 % of the packets are lost in each
 /// direction, five probes fail in 0.6 % of all cases.
 const SILENT_AFTER_PROBES: u32 = 5;
@@ -34,7 +34,7 @@ pub(super) const MAX_RESPONDERS: usize = 4;
 
 /// The probes of one VIP and the hosts that answered.
 #[derive(Clone, Debug, Serialize)]
-pub struct AddressProber {
+pub(crate) struct AddressProber {
     /// Interval between two probes of a VIP that this node does not take over.
     watch_interval: Duration,
     /// Number of probes in a row without an answer.
@@ -60,7 +60,7 @@ struct Responder {
 
 /// What the probes are for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub(crate) enum Need {
     /// No probes are needed.
     None,
     /// The VIP has another owner, or this node cannot take it over: probes only find conflicts.
@@ -90,7 +90,7 @@ impl Default for AddressProber {
 impl AddressProber {
     /// Sets the interval between two probes of a VIP that this node does not take over. A shorter one counts from now, because all VIPs
     /// may get it at once.
-    pub fn set_pace(&mut self, interval: Duration, now: Instant) {
+    pub(crate) fn set_pace(&mut self, interval: Duration, now: Instant) {
         match (interval.cmp(&self.watch_interval), self.probed_at) {
             (Ordering::Less, _) => self.watch_at = self.watch_at.min(now + interval),
             (Ordering::Greater, Some(last)) => self.watch_at = self.watch_at.max(last + interval),
@@ -104,27 +104,27 @@ impl AddressProber {
     }
 
     /// Notes that the VIP has an owner, and no other host answers. So no takeover has to wait for a probe.
-    pub fn note_calm(&mut self) {
+    pub(crate) fn note_calm(&mut self) {
         self.was_calm = true;
     }
 
     /// The hosts that have answered last, however long ago.
-    pub fn last_macs(&self) -> impl Iterator<Item = MacAddr> {
+    pub(crate) fn last_macs(&self) -> impl Iterator<Item = MacAddr> {
         self.responders.iter().map(|host| host.mac)
     }
 
     /// Whether the last probe has no answer so far.
-    pub fn awaits_answer(&self) -> bool {
+    pub(crate) fn awaits_answer(&self) -> bool {
         self.unanswered > 0
     }
 
     /// Whether the VIP is silent unless the probe that was sent last gets an answer.
-    pub fn has_sent_last_probe(&self) -> bool {
+    pub(crate) fn has_sent_last_probe(&self) -> bool {
         self.unanswered >= SILENT_AFTER_PROBES
     }
 
     /// P10: if the scout is silent so far, lets one more probe decide, which is due at once. Otherwise, takes that back.
-    pub fn follow_scout(&mut self, is_silent: bool) {
+    pub(crate) fn follow_scout(&mut self, is_silent: bool) {
         if !is_silent {
             self.unanswered = 0;
         } else if !self.has_sent_last_probe() {
@@ -138,7 +138,7 @@ impl AddressProber {
     }
 
     /// Notes that a host has answered for the VIP, or announced it.
-    pub fn heard(&mut self, mac: MacAddr, now: Instant) {
+    pub(crate) fn heard(&mut self, mac: MacAddr, now: Instant) {
         self.unanswered = 0;
         self.responders.retain(|host| now.since(host.last) < ANSWER_TTL);
         let known =
@@ -149,26 +149,31 @@ impl AddressProber {
     }
 
     /// Forgets the answers of this host.
-    pub fn forget(&mut self, mac: MacAddr) {
+    pub(crate) fn forget(&mut self, mac: MacAddr) {
         self.responders.retain(|host| host.mac != mac);
     }
 
     /// A host outside the cluster that answers for the VIP. A new member may be reported as well, until its record
     /// arrives.
     #[must_use]
-    pub fn foreign_mac(&self, is_member: impl Fn(MacAddr) -> bool, now: Instant) -> Option<MacAddr> {
+    pub(crate) fn foreign_mac(&self, is_member: impl Fn(MacAddr) -> bool, now: Instant) -> Option<MacAddr> {
         self.macs(now).find(|mac| !is_member(*mac))
     }
 
     /// The hosts that have answered within the last 10 s.
-    pub fn macs(&self, now: Instant) -> impl Iterator<Item = MacAddr> {
+    pub(crate) fn macs(&self, now: Instant) -> impl Iterator<Item = MacAddr> {
         self.responders.iter().filter(move |host| now.since(host.last) < ANSWER_TTL).map(|host| host.mac)
     }
 
     /// A host that answers for the VIP and for which `may` returns false. It must have answered for at least
     /// `DOUBT`, and not only before `after`.
     #[must_use]
-    pub fn conflict(&self, may: impl Fn(MacAddr) -> bool, after: Instant, now: Instant) -> Option<MacAddr> {
+    pub(crate) fn conflict(
+        &self,
+        may: impl Fn(MacAddr) -> bool,
+        after: Instant,
+        now: Instant,
+    ) -> Option<MacAddr> {
         let certain = |host: &&Responder| now.since(host.since) >= DOUBT && host.last >= after;
         let recent = self.responders.iter().filter(|host| now.since(host.last) < ANSWER_TTL);
         recent.filter(certain).map(|host| host.mac).find(|mac| !may(*mac))
@@ -176,19 +181,24 @@ impl AddressProber {
 
     /// A host whose answers span at least `span`, and whose last one is younger than `max_age`. Of several, always the same.
     #[must_use]
-    pub fn steady_responder(&self, span: Duration, max_age: Duration, now: Instant) -> Option<MacAddr> {
+    pub(crate) fn steady_responder(
+        &self,
+        span: Duration,
+        max_age: Duration,
+        now: Instant,
+    ) -> Option<MacAddr> {
         let recent = self.responders.iter().filter(|host| now.since(host.last) < max_age);
         recent.filter(|host| host.last.since(host.since) >= span).map(|host| host.mac).min()
     }
 
     /// When the next answer no longer counts. `None`: there is none.
     #[must_use]
-    pub fn forgets(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn forgets(&self, now: Instant) -> Option<Instant> {
         self.responders.iter().map(|host| host.last + ANSWER_TTL).filter(|at| *at > now).min()
     }
 
     /// Returns true if another probe must be sent now, and counts it.
-    pub fn probe(&mut self, need: Need, now: Instant) -> bool {
+    pub(crate) fn probe(&mut self, need: Need, now: Instant) -> bool {
         // Other hosts may take the VIP while this one does not look.
         if need == Need::None {
             (self.unanswered, self.was_calm) = (0, false);
@@ -205,7 +215,7 @@ impl AddressProber {
 
     /// When the next probe must be sent. `None`: no probes are needed.
     #[must_use]
-    pub fn next_probe(&self, need: Need) -> Option<Instant> {
+    pub(crate) fn next_probe(&self, need: Need) -> Option<Instant> {
         match need {
             Need::None => None,
             Need::Watch => Some(self.watch_at),
@@ -220,7 +230,7 @@ impl AddressProber {
 
     /// The host that has answered within the last five probes, member or not.
     #[must_use]
-    pub fn answers(&self, now: Instant) -> Option<MacAddr> {
+    pub(crate) fn answers(&self, now: Instant) -> Option<MacAddr> {
         self.responders
             .first()
             .filter(|host| now.since(host.last) < TRACK_INTERVAL + FAST * SILENT_AFTER_PROBES)
@@ -242,13 +252,13 @@ impl AddressProber {
 
     /// Returns true if no host has answered the last five probes.
     #[must_use]
-    pub fn is_silent(&self, now: Instant) -> bool {
+    pub(crate) fn is_silent(&self, now: Instant) -> bool {
         self.unanswered >= SILENT_AFTER_PROBES && self.answer_is_overdue(now)
     }
 
     /// When [`AddressProber::is_silent`] begins to hold, unless a host answers. `None`: that needs another probe.
     #[must_use]
-    pub fn silent_at(&self) -> Option<Instant> {
+    pub(crate) fn silent_at(&self) -> Option<Instant> {
         (self.unanswered == SILENT_AFTER_PROBES).then_some(self.probed_at? + ANSWER_TIMEOUT)
     }
 
@@ -257,7 +267,7 @@ impl AddressProber {
     /// Whether the last owner still answers does not matter: that it does not may be the very reason for the
     /// takeover.
     #[must_use]
-    pub fn recently_probed(&self, now: Instant) -> bool {
+    pub(crate) fn recently_probed(&self, now: Instant) -> bool {
         if self.was_calm {
             return true;
         }

@@ -29,7 +29,7 @@ pub(super) struct Balancing {
 
 impl Balancing {
     /// A warning for each healthy node that gets no connections, because only this one does not reach it.
-    pub fn warnings(&self, vip: &str, view: &View) -> Vec<Problem> {
+    pub(crate) fn warnings(&self, vip: &str, view: &View) -> Vec<Problem> {
         let mut warnings = Vec::new();
         for NodeServer { name, address, .. } in &self.servers {
             if view.node.ports.table.silent_here.contains(address) {
@@ -41,7 +41,7 @@ impl Balancing {
     }
 
     /// Whether the owner may not know yet that this node drains.
-    pub fn expects_connections(&self, now: Instant) -> bool {
+    pub(crate) fn expects_connections(&self, now: Instant) -> bool {
         self.draining_since.is_some_and(|since| now.since(since) < MIN_DRAIN_TIME)
     }
 }
@@ -81,7 +81,7 @@ impl Vip {
     }
 
     /// Whether this node sends the VIP's connections to other nodes.
-    pub fn is_balanced_here(&self) -> bool {
+    pub(crate) fn is_balanced_here(&self) -> bool {
         self.config.balanced && self.is_owned_here()
     }
 }

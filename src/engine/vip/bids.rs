@@ -25,7 +25,7 @@ impl<'a> Bids<'a> {
     }
 
     /// The VIP's bid in a list that is ordered by ID.
-    pub fn find(self, bids: &[Bid]) -> Option<&Bid> {
+    pub(crate) fn find(self, bids: &[Bid]) -> Option<&Bid> {
         // Usually, all nodes have the same VIPs.
         match bids.get(self.position) {
             Some(bid) if bid.vip == self.config.id => Some(bid),
@@ -34,7 +34,7 @@ impl<'a> Bids<'a> {
     }
 
     /// The peer's last bid for the VIP, however old.
-    pub fn of(self, peer: PeerFacts<'a>) -> Option<&'a Bid> {
+    pub(crate) fn of(self, peer: PeerFacts<'a>) -> Option<&'a Bid> {
         self.find(peer.bids()).or_else(|| self.overlapping(peer))
     }
 

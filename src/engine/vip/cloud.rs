@@ -116,7 +116,7 @@ impl CloudState {
     }
 
     /// Processes [`Input::CloudAnswered`](crate::Input::CloudAnswered).
-    pub fn answered(&mut self, number: u64, result: CallResult, view: &View) {
+    pub(crate) fn answered(&mut self, number: u64, result: CallResult, view: &View) {
         let nodes = u32::try_from(view.election.peers.len()).unwrap_or(u32::MAX);
         let interval = CHECK_INTERVAL.max(MIN_CHECK_SPACING * nodes) * budget_factor(&result);
         // A node checks all its VIPs at the same moment, so that they share the requests.
@@ -126,7 +126,7 @@ impl CloudState {
     }
 
     /// Stores another node's report.
-    pub fn receive_report(&mut self, from: NodeId, mut report: CloudReport, view: &View) {
+    pub(crate) fn receive_report(&mut self, from: NodeId, mut report: CloudReport, view: &View) {
         if self.config.cloud.is_none() {
             return;
         }
@@ -153,7 +153,7 @@ impl CloudState {
 
     /// A2: asks the cloud soon where the VIP is, if it was here. A node that was cut off is back, and its last call may
     /// have been late.
-    pub fn locate(&mut self, now: Instant) {
+    pub(crate) fn locate(&mut self, now: Instant) {
         if self.calls.routes_here() {
             self.check_by(now + Duration::from_millis(500));
         }
@@ -165,7 +165,7 @@ impl CloudState {
     }
 
     /// This node's last report. `None`: no cloud moves the VIP.
-    pub fn own_report(&self, me: NodeId) -> Option<&CloudReport> {
+    pub(crate) fn own_report(&self, me: NodeId) -> Option<&CloudReport> {
         self.reports.get(&me)
     }
 
@@ -179,7 +179,7 @@ impl CloudState {
     }
 
     /// A3: why the cloud would not move the VIP to the node. `None`: it would, or no cloud moves the VIP.
-    pub fn obstacle(&self, node: NodeId, view: &View) -> Option<&str> {
+    pub(crate) fn obstacle(&self, node: NodeId, view: &View) -> Option<&str> {
         self.config.cloud?;
         match self.report(node, view) {
             Some(CloudReport { can_move: true, .. }) => None,
@@ -189,7 +189,7 @@ impl CloudState {
     }
 
     /// Whether the node's first check of the cloud has no result yet.
-    pub fn is_unchecked(&self, node: NodeId, view: &View) -> bool {
+    pub(crate) fn is_unchecked(&self, node: NodeId, view: &View) -> bool {
         self.obstacle(node, view).is_some()
             && self.report(node, view).is_none_or(|report| report.problem.is_none())
     }

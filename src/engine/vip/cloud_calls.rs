@@ -21,7 +21,7 @@ use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Interval between two checks while nothing changes.
-pub const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// A call, with all its requests, fails after this time.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// A candidate whose test takes longer counts as unable until it ends. So an owner knows before it gives up.
@@ -36,7 +36,7 @@ const DISTRUST_TIME: Duration = Duration::from_secs(60);
 
 /// The calls about one VIP, and what they have shown.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct CloudCalls {
+pub(crate) struct CloudCalls {
     /// Number of the last call.
     calls: u64,
     /// The call that is under way, and when it began.
@@ -87,7 +87,12 @@ impl CloudCalls {
     /// Returns the call that must begin now, or that gets another end.
     ///
     /// `lease`: its term and end, if this node owns the VIP. `resumed`: an earlier incarnation took the VIP over.
-    pub fn step(&mut self, lease: Option<(Term, Instant)>, resumed: bool, now: Instant) -> Option<Call> {
+    pub(crate) fn step(
+        &mut self,
+        lease: Option<(Term, Instant)>,
+        resumed: bool,
+        now: Instant,
+    ) -> Option<Call> {
         let term = lease.map(|(term, _)| term);
         if term != self.term() {
             self.change_term(term, resumed, now);
@@ -154,7 +159,13 @@ impl CloudCalls {
     }
 
     /// Processes the result of a call. `check_interval`: time until the next regular check.
-    pub fn finished(&mut self, number: u64, result: CallResult, check_interval: Duration, now: Instant) {
+    pub(crate) fn finished(
+        &mut self,
+        number: u64,
+        result: CallResult,
+        check_interval: Duration,
+        now: Instant,
+    ) {
         let Some((call, _)) = self.running.take_if(|(call, _)| call.number == number) else { return };
         self.not_before = now + result.retry_after.min(MAX_RETRY_AFTER);
         let recheck_delay = SECOND * 2u32.pow(self.failures.min(8));
@@ -205,7 +216,7 @@ impl CloudCalls {
     }
 
     /// Makes the next call at this time at the latest, because something may have changed in the cloud.
-    pub fn check_by(&mut self, at: Instant) {
+    pub(crate) fn check_by(&mut self, at: Instant) {
         self.next_at = self.next_at.min(at);
         if let Some(Ownership { route: Route::Confirmed { interval, .. }, .. }) = &mut self.ownership {
             *interval = SECOND;
@@ -213,14 +224,14 @@ impl CloudCalls {
     }
 
     /// Like [`CloudCalls::check_by`], with a test of the permission to write. A check that is under way is too old.
-    pub fn test_by(&mut self, at: Instant) {
+    pub(crate) fn test_by(&mut self, at: Instant) {
         self.running.take_if(|(call, _)| call.purpose == Purpose::Check);
         self.is_tested = false;
         self.check_by(at);
     }
 
     /// If this owner has given up, it tries again, because the API works again for another node.
-    pub fn try_again(&mut self, now: Instant) {
+    pub(crate) fn try_again(&mut self, now: Instant) {
         if self.has_given_up() {
             self.forget_failed_moves(now);
             self.next_at = now;
@@ -228,14 +239,14 @@ impl CloudCalls {
     }
 
     /// Forgets earlier failures and calls at once, because an operator may have fixed their cause.
-    pub fn restart(&mut self, now: Instant) {
+    pub(crate) fn restart(&mut self, now: Instant) {
         (self.running, self.distrust) = (None, None);
         self.forget_failed_moves(now);
         self.recheck(now);
     }
 
     /// Tests the access to the API at once. Failed moves still count, because a test cannot find all their causes.
-    pub fn recheck(&mut self, now: Instant) {
+    pub(crate) fn recheck(&mut self, now: Instant) {
         self.running.take_if(|(call, _)| call.purpose != Purpose::Move);
         self.failures = 0;
         self.test_by(now);
@@ -249,7 +260,7 @@ impl CloudCalls {
 
     /// When [`CloudCalls::step`] must be called again. `renewal`: interval at which a move gets the new end of the lease.
     #[must_use]
-    pub fn deadline(&self, renewal: Duration, now: Instant) -> Instant {
+    pub(crate) fn deadline(&self, renewal: Duration, now: Instant) -> Instant {
         match self.running {
             Some((Call { purpose: Purpose::Move, .. }, _)) => now + renewal,
             Some(_) => now + SECOND,
@@ -273,7 +284,7 @@ impl CloudCalls {
 
     /// A3: false if this node must rank behind the candidates that can move the VIP.
     #[must_use]
-    pub fn can_move(&self) -> bool {
+    pub(crate) fn can_move(&self) -> bool {
         match self.ownership {
             Some(_) => !self.has_given_up(),
             None => self.has_result && self.problem().is_none(),
@@ -282,25 +293,25 @@ impl CloudCalls {
 
     /// What an operator must fix. `None`: nothing.
     #[must_use]
-    pub fn problem(&self) -> Option<&String> {
+    pub(crate) fn problem(&self) -> Option<&String> {
         self.problem.as_ref().or(self.distrust.as_ref().map(|(problem, _)| problem))
     }
 
     /// The term in which this node owns the VIP. `None`: it does not.
     #[must_use]
-    pub fn term(&self) -> Option<Term> {
+    pub(crate) fn term(&self) -> Option<Term> {
         self.ownership.as_ref().map(|ownership| ownership.term)
     }
 
     /// Whether this node owns the VIP, and the cloud sends its packets here.
     #[must_use]
-    pub fn routes_here(&self) -> bool {
+    pub(crate) fn routes_here(&self) -> bool {
         matches!(self.route(), Some(Route::Confirmed { .. }))
     }
 
     /// Time from the takeover until the cloud followed. `None`: it has not, or an earlier incarnation took the VIP over.
     #[must_use]
-    pub fn took(&self) -> Option<Duration> {
+    pub(crate) fn took(&self) -> Option<Duration> {
         match self.ownership.as_ref()? {
             Ownership { taken_at, route: Route::Confirmed { since, .. }, .. } => {
                 Some(since.since((*taken_at)?))

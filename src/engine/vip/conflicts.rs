@@ -179,12 +179,12 @@ impl Conflicts {
     }
 
     /// Forgets the answers of a host that does not have the VIP.
-    pub fn forget(&mut self, mac: MacAddr) {
+    pub(crate) fn forget(&mut self, mac: MacAddr) {
         self.prober.forget(mac);
     }
 
     /// The hosts outside the cluster that keep nodes from taking the VIP over.
-    pub fn blocking_hosts(&self, facts: &Facts, view: &View) -> Vec<MacAddr> {
+    pub(crate) fn blocking_hosts(&self, facts: &Facts, view: &View) -> Vec<MacAddr> {
         if facts.has_router {
             return Vec::new();
         }
@@ -192,7 +192,7 @@ impl Conflicts {
     }
 
     /// Ignores the answers of this host from now on, unless it is a member.
-    pub fn overrule(&mut self, mac: MacAddr, facts: &Facts, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn overrule(&mut self, mac: MacAddr, facts: &Facts, view: &View, outbox: &mut Outbox) {
         if view.election.member_of(mac, view.now).is_none() && self.overruled.add(mac, view.now) {
             self.forget(mac);
             outbox.info(VipNotice::Overruled(mac).of(&facts.config.name), view.now);
@@ -279,7 +279,7 @@ impl Conflicts {
     }
 
     /// Handles [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress). Returns true if `place` has changed.
-    pub fn set_unmanaged(
+    pub(crate) fn set_unmanaged(
         &mut self,
         place: Option<String>,
         facts: &Facts,

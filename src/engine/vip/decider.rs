@@ -29,7 +29,7 @@ pub(super) enum Decider {
 }
 
 impl Decider {
-    pub fn of(view: &View) -> Decider {
+    pub(crate) fn of(view: &View) -> Decider {
         match (view.election.voters.mode(), view.election.voters.step()) {
             (Mode::Joining, _) => Decider::Nobody,
             (_, Step::Prepare) if view.election.has_lost_proposer(view.now) => Decider::Majority,
@@ -40,12 +40,12 @@ impl Decider {
     }
 
     /// Whether two nodes decide between them. They then also compare the addresses of their VIPs (P2).
-    pub fn is_pair(self) -> bool {
+    pub(crate) fn is_pair(self) -> bool {
         matches!(self, Decider::TwoNode | Decider::Prepare)
     }
 
     /// Whether the VIP has no owner, as far as this node can know.
-    pub fn is_free(self, vip: &Vip, view: &View) -> bool {
+    pub(crate) fn is_free(self, vip: &Vip, view: &View) -> bool {
         match self {
             Decider::Nobody | Decider::Prepare => false,
             Decider::Majority => {
@@ -56,7 +56,7 @@ impl Decider {
     }
 
     /// The term under which this node may begin to serve the VIP. `None`: it may not.
-    pub fn granted_term(self, vip: &Vip, view: &View) -> Option<Term> {
+    pub(crate) fn granted_term(self, vip: &Vip, view: &View) -> Option<Term> {
         match (self, vip.candidacy.phase()) {
             (Decider::Majority, Phase::Requesting { .. }) => {
                 view.election.lease.opening_term(vip.id(), view.now)
@@ -67,7 +67,7 @@ impl Decider {
     }
 
     /// Until when this node may serve the VIP. `None`: it may not.
-    pub fn until(self, vip: &Vip, view: &View) -> Option<Instant> {
+    pub(crate) fn until(self, vip: &Vip, view: &View) -> Option<Instant> {
         match (self, vip.candidacy.phase()) {
             (Decider::Nobody, _) | (_, Phase::Idle) => None,
             (Decider::Majority | Decider::Prepare, _) => view.election.lease.expiry(vip.id(), view.now),
@@ -76,7 +76,7 @@ impl Decider {
     }
 
     /// Until when this node may serve all VIPs that it owns. `None`: their leases must be extended one by one.
-    pub fn common_end(self, view: &View) -> Option<Instant> {
+    pub(crate) fn common_end(self, view: &View) -> Option<Instant> {
         match self {
             Decider::Nobody => None,
             Decider::Majority | Decider::Prepare => view.election.lease.common_expiry(view.now),
@@ -85,17 +85,17 @@ impl Decider {
     }
 
     /// Until when this node may finish connections. `None`: it has lost contact with the voters.
-    pub fn contact_until(self, view: &View) -> Option<Instant> {
+    pub(crate) fn contact_until(self, view: &View) -> Option<Instant> {
         if self.is_pair() { pair::contact_until(view) } else { view.election.lease.contact_expiry(view.now) }
     }
 
     /// Whether this node could own a free VIP at once: enough voters accept its adverts, or it needs none.
-    pub fn is_ready(self, view: &View) -> bool {
+    pub(crate) fn is_ready(self, view: &View) -> bool {
         self.is_pair() || view.election.lease.in_contact(view.now)
     }
 
     /// How much longer each candidate waits for a free VIP than the one before it.
-    pub fn rank_delay(self, view: &View) -> Duration {
+    pub(crate) fn rank_delay(self, view: &View) -> Duration {
         if self.is_pair() {
             return pair::RANK_DELAY;
         }
@@ -106,7 +106,7 @@ impl Decider {
 
 impl View<'_> {
     /// Interval at which the lifetime of an installed address is extended. It is at most half of that lifetime.
-    pub fn renewal_interval(&self) -> Duration {
+    pub(crate) fn renewal_interval(&self) -> Duration {
         if self.needs_no_grants() {
             return pair::RENEWAL_INTERVAL;
         }
@@ -114,7 +114,7 @@ impl View<'_> {
     }
 
     /// Whether this node owns its VIPs without any grants.
-    pub fn needs_no_grants(&self) -> bool {
+    pub(crate) fn needs_no_grants(&self) -> bool {
         Decider::of(self) == Decider::TwoNode
     }
 }

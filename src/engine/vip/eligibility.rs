@@ -41,7 +41,7 @@ impl Vip {
     }
 
     /// The bid for this VIP, as it must be now.
-    pub fn make_bid(&self, offer: Offer, view: &View) -> Bid {
+    pub(crate) fn make_bid(&self, offer: Offer, view: &View) -> Bid {
         let mut bid = Bid {
             vip: self.id(),
             priority: offer.priority,
@@ -59,7 +59,7 @@ impl Vip {
     // This node.
 
     /// Why this node can neither take nor keep the VIP, whatever its checks say. `None`: it can.
-    pub fn exclusion(&self, view: &View) -> Option<Ineligible> {
+    pub(crate) fn exclusion(&self, view: &View) -> Option<Ineligible> {
         if view.is_witness() {
             return Some(Ineligible::Witness);
         }
@@ -124,7 +124,7 @@ impl Vip {
     }
 
     /// The priority for the VIP in this node's adverts. `None`: this node is not a candidate.
-    pub fn advertised_priority(&self, view: &View) -> Option<Priority> {
+    pub(crate) fn advertised_priority(&self, view: &View) -> Option<Priority> {
         if self.obstacle_besides_checks(view).is_some() {
             return None;
         }
@@ -140,7 +140,7 @@ impl Vip {
     // The ranking.
 
     /// What this node says about itself.
-    pub fn offer(&self, view: &View) -> Offer {
+    pub(crate) fn offer(&self, view: &View) -> Offer {
         Offer {
             priority: self.advertised_priority(view),
             is_ready: Decider::of(view).is_ready(view)
@@ -171,13 +171,13 @@ impl Vip {
     }
 
     /// Ranks the present facts. Decisions use this, because the facts change during a step.
-    pub fn rank_now(&self, view: &View) -> Ranking {
+    pub(crate) fn rank_now(&self, view: &View) -> Ranking {
         let owner = self.owner_and_term(view).map(|(node, _)| node);
         Ranking::new(&self.fitness(view), self.offer(view), owner)
     }
 
     /// The ranking as of the last change of its facts, for snapshots and forecasts.
-    pub fn ranking(&self, view: &View) -> &Kept {
+    pub(crate) fn ranking(&self, view: &View) -> &Kept {
         self.memo.get(|| Kept::new(self.rank_now(view), &self.fitness(view)))
     }
 

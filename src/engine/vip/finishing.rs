@@ -268,17 +268,17 @@ impl Leftovers {
     }
 
     /// Whether this node forwards packets to connections that the other one finishes.
-    pub fn is_forwarding_to(&self, node: NodeId) -> bool {
+    pub(crate) fn is_forwarding_to(&self, node: NodeId) -> bool {
         self.predecessors.is_forwarding_to(node)
     }
 
     /// Processes [`Message::Kept`].
-    pub fn note_kept(&mut self, from: NodeId, time_to_return: Duration, facts: &Facts, view: &View) {
+    pub(crate) fn note_kept(&mut self, from: NodeId, time_to_return: Duration, facts: &Facts, view: &View) {
         self.predecessors.expect(from, view.now + time_to_return, &facts.config, view);
     }
 
     /// Processes another node's report. It is ignored unless that node or this one owns the VIP.
-    pub fn receive_connections(
+    pub(crate) fn receive_connections(
         &mut self,
         from: NodeId,
         connections: Connections,
@@ -301,7 +301,7 @@ impl Leftovers {
 
 /// The side of a node that has lost the VIP.
 impl Leftovers {
-    pub fn is_finishing(&self) -> bool {
+    pub(crate) fn is_finishing(&self) -> bool {
         matches!(self.state, State::Finishing(_))
     }
 
@@ -310,7 +310,7 @@ impl Leftovers {
     }
 
     /// For how long the owner should still wait for this node's kept connections. `None`: it should not wait.
-    pub fn time_to_return(&self, now: Instant) -> Option<Duration> {
+    pub(crate) fn time_to_return(&self, now: Instant) -> Option<Duration> {
         let State::Kept(kept) = self.state else { return None };
         kept.awaited_until.filter(|until| now < *until).map(|until| until.since(now))
     }
@@ -500,7 +500,7 @@ impl Leftovers {
     }
 
     /// Resets the connections that this node finishes, because its daemon restarts or the VIP is removed.
-    pub fn abort_finishing(&mut self, vip: VipId, outbox: &mut Outbox) {
+    pub(crate) fn abort_finishing(&mut self, vip: VipId, outbox: &mut Outbox) {
         if self.is_finishing() {
             self.state = State::Absent;
             outbox.push(Action::ResetConnections { vip, until: None });
@@ -520,7 +520,7 @@ impl Leftovers {
 impl Leftovers {
     /// Processes [`Input::Connections`](crate::Input::Connections). The owner's report goes to the next candidates, and that of
     /// a previous owner to the present one.
-    pub fn report_connections(
+    pub(crate) fn report_connections(
         &mut self,
         connections: Connections,
         facts: &Facts,

@@ -22,7 +22,7 @@ pub(super) struct Guard {
 
 impl Guard {
     /// Sends the fence the list of VIPs to block, if one of them is new or a repetition is due.
-    pub fn update(&mut self, vips: &[Vip], outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn update(&mut self, vips: &[Vip], outbox: &mut Outbox, now: Instant) {
         let is_due = self.repeat_at <= now;
         if !is_due && !outbox.due.must_report() {
             return;

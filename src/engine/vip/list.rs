@@ -56,7 +56,7 @@ pub(crate) struct Vips {
 
 impl Vips {
     /// `first_term`: the lowest term of this incarnation.
-    pub fn new(configs: &[VipConfig], first_term: Term, now: Instant) -> Vips {
+    pub(crate) fn new(configs: &[VipConfig], first_term: Term, now: Instant) -> Vips {
         let mut vips = Vips {
             list: Vec::new(),
             positions: BTreeMap::new(),
@@ -75,7 +75,7 @@ impl Vips {
     }
 
     /// Changes the configuration. A VIP that stays in it keeps its state.
-    pub fn reconfigure(
+    pub(crate) fn reconfigure(
         &mut self,
         configs: &[VipConfig],
         first_term: Term,
@@ -104,32 +104,32 @@ impl Vips {
         self.must_regroup = true;
     }
 
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.list.len()
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
     /// All VIPs, in the order of the configuration.
-    pub fn iter(&self) -> impl Iterator<Item = &Vip> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Vip> {
         self.configured.iter().map(|at| &self.list[*at])
     }
 
-    pub fn get(&self, id: VipId) -> Option<&Vip> {
+    pub(crate) fn get(&self, id: VipId) -> Option<&Vip> {
         self.positions.get(&id).map(|at| &self.list[*at])
     }
 
     /// # Errors
     /// There is no such VIP. The text is for the operator.
-    pub fn named(&self, name: &str) -> Result<&Vip, String> {
+    pub(crate) fn named(&self, name: &str) -> Result<&Vip, String> {
         let found = self.iter().find(|vip| vip.name() == name);
         found.ok_or_else(|| format!("the cluster has no VIP {name}; a virtual router (VRRP) cannot be moved"))
     }
 
     /// This node's bids, ordered by ID.
-    pub fn bids(&self, view: &View) -> Vec<Bid> {
+    pub(crate) fn bids(&self, view: &View) -> Vec<Bid> {
         self.list
             .iter()
             .map(|vip| vip.bid.clone().unwrap_or_else(|| vip.make_bid(vip.offer(view), view)))
@@ -137,17 +137,17 @@ impl Vips {
     }
 
     /// Each VIP's configuration, and its owner as of its last step.
-    pub fn owners(&self) -> impl Iterator<Item = (&VipConfig, Option<NodeId>)> {
+    pub(crate) fn owners(&self) -> impl Iterator<Item = (&VipConfig, Option<NodeId>)> {
         self.list.iter().map(|vip| (vip.config(), vip.ownership.node()))
     }
 
     /// The VIPs that this node is about to hand over, each with its next owner.
-    pub fn switchovers(&self) -> impl Iterator<Item = (VipId, NodeId)> {
+    pub(crate) fn switchovers(&self) -> impl Iterator<Item = (VipId, NodeId)> {
         self.list.iter().filter_map(|vip| Some((vip.id(), vip.better_candidate?.0)))
     }
 
     /// Why this node cannot serve all its VIPs, for `haclusterd members`. `None`: it can.
-    pub fn problem(&self, view: &View) -> Option<Ineligible> {
+    pub(crate) fn problem(&self, view: &View) -> Option<Ineligible> {
         let health = &view.node.health;
         if view.is_witness() {
             return health.problem_of_checks(None);
@@ -160,28 +160,28 @@ impl Vips {
     // Changes.
 
     /// Returns the VIP for a change, and makes it due. `None`: there is no such VIP.
-    pub fn change(&mut self, id: VipId) -> Option<&mut Vip> {
+    pub(crate) fn change(&mut self, id: VipId) -> Option<&mut Vip> {
         let at = *self.positions.get(&id)?;
         self.schedule.mark(at);
         Some(&mut self.list[at])
     }
 
     /// Like [`Vips::change`], but the VIP is stepped with the next regular advert, together with others.
-    pub fn change_soon(&mut self, id: VipId) -> Option<&mut Vip> {
+    pub(crate) fn change_soon(&mut self, id: VipId) -> Option<&mut Vip> {
         let at = *self.positions.get(&id)?;
         self.schedule.mark_soon(at);
         Some(&mut self.list[at])
     }
 
     /// Returns all VIPs for a change, and makes them due.
-    pub fn change_all(&mut self) -> impl Iterator<Item = &mut Vip> {
+    pub(crate) fn change_all(&mut self) -> impl Iterator<Item = &mut Vip> {
         self.schedule.mark_all();
         self.list.iter_mut()
     }
 
     /// Sets the state of the VIP's virtual router, and returns the addresses that follow this router. `None`: there is
     /// no such VIP.
-    pub fn follow_router(&mut self, id: VipId, link: RouterLink) -> Option<&mut Local> {
+    pub(crate) fn follow_router(&mut self, id: VipId, link: RouterLink) -> Option<&mut Local> {
         let at = *self.positions.get(&id)?;
         if self.list[at].set_router(Some(link)) {
             self.schedule.mark(at);
@@ -190,29 +190,29 @@ impl Vips {
     }
 
     /// Makes these VIPs due, because something that they read has changed.
-    pub fn mark(&mut self, ids: impl IntoIterator<Item = VipId>) {
+    pub(crate) fn mark(&mut self, ids: impl IntoIterator<Item = VipId>) {
         for id in ids {
             self.change(id);
         }
     }
 
     /// G10: makes the VIPs due that this node may take back, because they read the last port tests.
-    pub fn mark_unreachable(&mut self, now: Instant) {
+    pub(crate) fn mark_unreachable(&mut self, now: Instant) {
         self.mark_if(|vip| vip.local.was_unreachable(now));
     }
 
     /// Makes all VIPs due, because something that they all read has changed.
-    pub fn mark_all(&mut self) {
+    pub(crate) fn mark_all(&mut self) {
         self.schedule.mark_all();
     }
 
     /// Makes the VIPs due that have routine work. Called before each regular advert.
-    pub fn mark_routine(&mut self, now: Instant) {
+    pub(crate) fn mark_routine(&mut self, now: Instant) {
         self.schedule.mark_routine(now);
     }
 
     /// Makes the VIPs due for which another node has these new bids.
-    pub fn mark_bids(&mut self, ids: Vec<VipId>, view: &View) {
+    pub(crate) fn mark_bids(&mut self, ids: Vec<VipId>, view: &View) {
         if Decider::of(view).is_pair() && ids.iter().any(|id| self.get(*id).is_none()) {
             self.mark_all();
         }
@@ -226,7 +226,7 @@ impl Vips {
 
     /// Makes the owned VIPs due whose leases were last extended more than an advert interval ago. While requests or
     /// verdicts change, one action cannot extend them all.
-    pub fn mark_renewals(&mut self, timers: &Timers, now: Instant) {
+    pub(crate) fn mark_renewals(&mut self, timers: &Timers, now: Instant) {
         self.mark_leases(|end| end + timers.advert < now + timers.holder());
     }
 
@@ -243,7 +243,7 @@ impl Vips {
     }
 
     /// Makes the VIPs due that are affected by a change of the view since the last call.
-    pub fn compare(&mut self, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn compare(&mut self, view: &View, outbox: &mut Outbox) {
         if std::mem::replace(&mut self.request_timeout, view.request_timeout()) != self.request_timeout {
             self.mark_if(Vip::is_contended);
         }
@@ -260,12 +260,12 @@ impl Vips {
 
     // Steps.
 
-    pub fn are_all_due(&self) -> bool {
+    pub(crate) fn are_all_due(&self) -> bool {
         self.schedule.are_all_due()
     }
 
     /// Steps the VIPs that are due. Then extends the fence for all owned VIPs at once, if the leases now last longer.
-    pub fn step(&mut self, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn step(&mut self, view: &View, outbox: &mut Outbox) {
         self.mark_leases(|end| end <= view.now);
         self.step_segments(view, outbox);
         let are_all_due = self.are_all_due();
@@ -326,14 +326,14 @@ impl Vips {
     }
 
     /// Handles [`Input::NeighborAnswered`](crate::Input::NeighborAnswered).
-    pub fn neighbor_answered(&mut self, ids: &[VipId], now: Instant) {
+    pub(crate) fn neighbor_answered(&mut self, ids: &[VipId], now: Instant) {
         for at in ids.iter().filter_map(|id| self.positions.get(id)) {
             self.segments.neighbor_answered(&self.list[*at].network(), now);
         }
     }
 
     /// Whether this node, one of two voters, may be about to take a VIP over from the silent other one.
-    pub fn has_waiting_backup(&self) -> bool {
+    pub(crate) fn has_waiting_backup(&self) -> bool {
         self.segments.has_waiting_backup()
     }
 
@@ -349,17 +349,17 @@ impl Vips {
     }
 
     /// Has the fence block the VIPs that other nodes own, if that is due or they have changed.
-    pub fn guard(&mut self, outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn guard(&mut self, outbox: &mut Outbox, now: Instant) {
         self.guard.update(&self.list, outbox, now);
     }
 
     /// Makes the next call of [`Vips::guard`] send its list to the fence again.
-    pub fn guard_again(&mut self) {
+    pub(crate) fn guard_again(&mut self) {
         self.guard = Guard::default();
     }
 
     /// When [`Vips::step`] must be called again, if nothing changes.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         [self.schedule.deadline(), self.first_lease_end, self.segments.deadline()].into_iter().flatten().min()
     }
 }

@@ -46,26 +46,26 @@ struct Broken {
 
 impl Local {
     /// `refresh`: see [`VipAddresses::new`].
-    pub fn new(name: &str, refresh: Duration) -> Local {
+    pub(crate) fn new(name: &str, refresh: Duration) -> Local {
         Local { name: name.to_owned(), addresses: VipAddresses::new(refresh), broken: None }
     }
 
-    pub fn reconfigure(&mut self, name: &str, refresh: Duration) {
+    pub(crate) fn reconfigure(&mut self, name: &str, refresh: Duration) {
         name.clone_into(&mut self.name);
         self.addresses.set_refresh(refresh);
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.name
     }
 
     /// Takes the addresses away, for [`Local::put_addresses`] after a reload. `None`: they are not on this host.
-    pub fn take_addresses(&mut self) -> Option<VipAddresses> {
+    pub(crate) fn take_addresses(&mut self) -> Option<VipAddresses> {
         let absent = VipAddresses::new(self.addresses.refresh());
         (!self.addresses.is_absent()).then(|| std::mem::replace(&mut self.addresses, absent))
     }
 
-    pub fn put_addresses(&mut self, mut addresses: VipAddresses) {
+    pub(crate) fn put_addresses(&mut self, mut addresses: VipAddresses) {
         addresses.set_refresh(self.addresses.refresh());
         addresses.shorten(); // the new configuration may have a shorter lease
         self.addresses = addresses;
@@ -73,7 +73,7 @@ impl Local {
 
     /// Handles [`Input::Installed`](crate::Input::Installed). Returns true if the addresses have just been added.
     /// `interval`: when they must be renewed.
-    pub fn installed(
+    pub(crate) fn installed(
         &mut self,
         result: Result<(), String>,
         interval: Duration,
@@ -96,7 +96,7 @@ impl Local {
     }
 
     /// Handles [`Input::Removed`](crate::Input::Removed).
-    pub fn removed(&mut self, result: Result<(), String>, outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn removed(&mut self, result: Result<(), String>, outbox: &mut Outbox, now: Instant) {
         self.addresses.removed(result.is_ok(), now);
         if let Err(reason) = result {
             outbox.warn_once(VipNotice::Problem(Ineligible::Reported(reason)).of(&self.name), now);
@@ -104,7 +104,7 @@ impl Local {
     }
 
     /// Handles [`Input::AddressLost`](crate::Input::AddressLost): the address is added again.
-    pub fn lost(&mut self, outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn lost(&mut self, outbox: &mut Outbox, now: Instant) {
         if self.addresses.lost(now) {
             outbox.warn_once(VipNotice::AddressLost.of(&self.name), now);
         }
@@ -123,7 +123,7 @@ impl Local {
     }
 
     /// K1: forgets that the kernel has refused the addresses, but not that clients could not reach them.
-    pub fn forget_refusal(&mut self) {
+    pub(crate) fn forget_refusal(&mut self) {
         self.broken.take_if(|broken| matches!(broken.reason, Ineligible::Reported(_)));
     }
 
@@ -133,12 +133,12 @@ impl Local {
     }
 
     /// Why the addresses cannot be installed yet after a failure. `None`: this node may try.
-    pub fn recent_failure(&self, now: Instant) -> Option<Ineligible> {
+    pub(crate) fn recent_failure(&self, now: Instant) -> Option<Ineligible> {
         self.broken.as_ref().filter(|broken| now < broken.retry_at).map(|broken| broken.reason.clone())
     }
 
     /// Why this host cannot serve the addresses now, although its checks may pass. `None`: it can.
-    pub fn fault(&self, now: Instant) -> Option<Ineligible> {
+    pub(crate) fn fault(&self, now: Instant) -> Option<Ineligible> {
         self.recent_failure(now).or(self.addresses.is_stuck().then_some(Ineligible::Stuck))
     }
 
@@ -193,24 +193,24 @@ impl Default for Interface {
 
 impl Interface {
     /// Its hardware address. `None`: it cannot be used.
-    pub fn mac(&self) -> Option<MacAddr> {
+    pub(crate) fn mac(&self) -> Option<MacAddr> {
         self.state.as_ref().ok().copied()
     }
 }
 
 impl Vip {
     /// The hardware address of the VIP's interface, or why it cannot be used.
-    pub fn interface(&self) -> Result<MacAddr, Ineligible> {
+    pub(crate) fn interface(&self) -> Result<MacAddr, Ineligible> {
         self.interface.state.clone()
     }
 
     /// Whether only routes lead to the VIP, because it is in a cloud or on the loopback interface.
-    pub fn is_routed(&self) -> bool {
+    pub(crate) fn is_routed(&self) -> bool {
         self.config.cloud.is_some() || self.interface.mac() == Some(MacAddr::ZERO)
     }
 
     /// Whether the daemon has reported that the interface cannot be used.
-    pub fn has_interface_failed(&self) -> bool {
+    pub(crate) fn has_interface_failed(&self) -> bool {
         self.interface.is_reported && self.interface.state.is_err()
     }
 
@@ -233,7 +233,12 @@ impl Vip {
     }
 
     /// Notes the state of the interface, and logs it if it has changed.
-    pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn set_interface(
+        &mut self,
+        state: Result<MacAddr, Ineligible>,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
         // G8: the previous owner may still have connections, and get its link back in a moment.
         let was_backup = self.ownership.last_owner().is_some() && !self.leftovers.is_kept();
         if state.is_ok() && self.has_interface_failed() && was_backup {
@@ -260,12 +265,12 @@ impl Vip {
 
     /// Why a further interface of its addresses or routes cannot be used. This node then ranks as an unhealthy one. It
     /// stays a candidate, because all nodes may have lost that network.
-    pub fn link_down(&self) -> Option<Ineligible> {
+    pub(crate) fn link_down(&self) -> Option<Ineligible> {
         self.interface.link_down.clone()
     }
 
     /// Handles [`Input::LinksDown`](crate::Input::LinksDown).
-    pub fn set_link_down(&mut self, why: Option<String>, outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn set_link_down(&mut self, why: Option<String>, outbox: &mut Outbox, now: Instant) {
         let why = why.map(Ineligible::Reported);
         if std::mem::replace(&mut self.interface.link_down, why.clone()) != why {
             outbox.info(why.map_or(VipNotice::InterfaceUsable, VipNotice::Problem).of(self.name()), now);
@@ -275,7 +280,7 @@ impl Vip {
 
     /// Called after the interface was reported as unusable because a reload moves the VIP. That does not count as a
     /// failure of this node.
-    pub fn displace(&mut self) {
+    pub(crate) fn displace(&mut self) {
         self.interface.is_reported = false;
         self.resumed = false;
         // Any node may get the VIP in its new place, and must be able to hand it over if clients do not reach it there.
@@ -283,7 +288,7 @@ impl Vip {
     }
 
     /// Handles [`Input::AddressAnswered`](crate::Input::AddressAnswered).
-    pub fn address_answered(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn address_answered(&mut self, mac: MacAddr, view: &View, outbox: &mut Outbox) {
         if self.conflicts.overruled.contains(mac, view.now)
             && view.election.member_of(mac, view.now).is_none()
         {
@@ -310,7 +315,7 @@ impl Vip {
     }
 
     /// Handles [`Input::Installed`](crate::Input::Installed).
-    pub fn installed(&mut self, result: Result<(), String>, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn installed(&mut self, result: Result<(), String>, view: &View, outbox: &mut Outbox) {
         let interval = self.with_router_interval(view.renewal_interval() + self.slack(view));
         if self.local.installed(result, interval, outbox, view.now) && self.is_owned_here() {
             self.leftovers.share_again();
@@ -318,7 +323,7 @@ impl Vip {
     }
 
     /// Handles [`Input::Removed`](crate::Input::Removed).
-    pub fn removed(&mut self, result: Result<(), String>, outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn removed(&mut self, result: Result<(), String>, outbox: &mut Outbox, now: Instant) {
         if result.is_err() {
             self.leftovers.cancel();
         }

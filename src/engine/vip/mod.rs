@@ -8,7 +8,7 @@
 //! Topics such as the ranking, reachability, finishing and the cloud are its *parts*: types with private fields that never see
 //! `Vip`. A part gets [`Facts`] or single values as arguments, and its method `next` returns when it is due again.
 
-pub mod address_probe;
+pub(crate) mod address_probe;
 mod balancing;
 mod bids;
 mod cloud;
@@ -146,7 +146,7 @@ impl Vip {
     }
 
     /// R1: continues the previous incarnation's ownership until then.
-    pub fn resume(&mut self, term: Term, until: Instant, now: Instant) {
+    pub(crate) fn resume(&mut self, term: Term, until: Instant, now: Instant) {
         self.candidacy = Candidacy::resumed(term, now);
         self.ownership.resume(term);
         self.until = Some(until);
@@ -154,28 +154,28 @@ impl Vip {
     }
 
     /// Lets this node retry failed addresses, handovers and calls to the cloud at once.
-    pub fn forget_failures(&mut self, now: Instant) {
+    pub(crate) fn forget_failures(&mut self, now: Instant) {
         self.local.forget_failures();
         self.reachability.forgive();
         self.cloud.restart(now);
     }
 
     /// See [`pin::Pin::apply`].
-    pub fn apply_move(&mut self, command: &Move, sender: NodeId, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn apply_move(&mut self, command: &Move, sender: NodeId, view: &View, outbox: &mut Outbox) {
         self.pin.apply(command, sender, Bids::new(&self.config, self.position, view), view, outbox);
         self.memo.clear();
     }
 
-    pub fn id(&self) -> VipId {
+    pub(crate) fn id(&self) -> VipId {
         self.config.id
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.config.name
     }
 
     /// What the VIP's parts may read about it now.
-    pub fn facts(&self, view: &View) -> Facts {
+    pub(crate) fn facts(&self, view: &View) -> Facts {
         Facts {
             config: self.config.clone(),
             phase: self.candidacy.phase(),
@@ -192,26 +192,26 @@ impl Vip {
     }
 
     /// The VIP's addresses on this host.
-    pub fn local(&self) -> &Local {
+    pub(crate) fn local(&self) -> &Local {
         &self.local
     }
 
-    pub fn local_mut(&mut self) -> &mut Local {
+    pub(crate) fn local_mut(&mut self) -> &mut Local {
         &mut self.local
     }
 
     /// See [`Candidacy::held_term`].
-    pub fn held_term(&self) -> Option<Term> {
+    pub(crate) fn held_term(&self) -> Option<Term> {
         self.candidacy.held_term()
     }
 
     /// Whether this node owns the VIP and does not hand it over.
-    pub fn is_owned_here(&self) -> bool {
+    pub(crate) fn is_owned_here(&self) -> bool {
         matches!(self.candidacy.phase(), Phase::Owner { .. })
     }
 
     /// Whether this node neither owns nor requests the VIP, and its addresses are not on this host.
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         !self.candidacy.needs_lease() && self.local.addresses.is_absent()
     }
 
@@ -222,14 +222,14 @@ impl Vip {
 
     /// Whether this node must send its adverts at the usual pace for this VIP. `line`: the number of best candidates
     /// that must do so.
-    pub fn needs_attention(&self, line: usize, view: &View) -> bool {
+    pub(crate) fn needs_attention(&self, line: usize, view: &View) -> bool {
         self.config.balanced
             || self.leftovers.is_finishing()
             || self.rank_now(view).own_rank().is_some_and(|rank| rank < line)
     }
 
     /// What is wrong with this node's checks, or with the VIP on this host. `None`: nothing.
-    pub fn problem(&self, view: &View) -> Option<Ineligible> {
+    pub(crate) fn problem(&self, view: &View) -> Option<Ineligible> {
         view.node
             .health
             .problem(self.config.tracks())
@@ -237,19 +237,19 @@ impl Vip {
             .or_else(|| self.local.last_failure())
     }
 
-    pub fn config(&self) -> &VipConfig {
+    pub(crate) fn config(&self) -> &VipConfig {
         &self.config
     }
 
-    pub fn bids<'a>(&'a self, view: &'a View) -> Bids<'a> {
+    pub(crate) fn bids<'a>(&'a self, view: &'a View) -> Bids<'a> {
         Bids::new(&self.config, self.position, view)
     }
 
-    pub fn checks<'a>(&'a self, view: &'a View) -> OwnChecks<'a> {
+    pub(crate) fn checks<'a>(&'a self, view: &'a View) -> OwnChecks<'a> {
         OwnChecks::new(&self.config, self.held_term().is_some(), view)
     }
 
-    pub fn fitness<'a>(&'a self, view: &'a View) -> Fitness<'a> {
+    pub(crate) fn fitness<'a>(&'a self, view: &'a View) -> Fitness<'a> {
         Fitness::new(self.facts(view), self.bids(view), &self.pin, &self.cloud, &self.reachability, view)
     }
 }

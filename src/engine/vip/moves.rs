@@ -33,7 +33,7 @@ struct Loss {
 
 impl LastLoss {
     /// Notes what an owner has said about its handover.
-    pub fn note_release(&mut self, owner: (NodeId, Term), cause: &str, is_outranked: bool) {
+    pub(crate) fn note_release(&mut self, owner: (NodeId, Term), cause: &str, is_outranked: bool) {
         self.release = Some((owner, line(cause, OwnerChange::MAX_CAUSE), is_outranked));
     }
 

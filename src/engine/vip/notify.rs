@@ -23,7 +23,7 @@ pub(crate) struct LastNotified {
 }
 
 impl LastNotified {
-    pub fn state(&self) -> Option<HookState> {
+    pub(crate) fn state(&self) -> Option<HookState> {
         self.state
     }
 
@@ -32,7 +32,7 @@ impl LastNotified {
         self.must_repeat = self.state == Some(HookState::Owner);
     }
 
-    pub fn note_owner(&mut self, owner: String) {
+    pub(crate) fn note_owner(&mut self, owner: String) {
         if self.owner.as_ref() != Some(&owner) {
             self.previous_owner = self.owner.replace(owner);
         }
@@ -41,7 +41,7 @@ impl LastNotified {
     /// Notes the present state, which is `None` while the addresses are installed or removed. Returns the state that the
     /// hooks must be told now. `None`: they know it already, or must wait. `awaits_checks`: whether the only fault is
     /// that a check has no result yet.
-    pub fn update(
+    pub(crate) fn update(
         &mut self,
         state: Option<HookState>,
         awaits_checks: bool,
@@ -61,7 +61,7 @@ impl LastNotified {
     }
 
     /// The old and the new owner, if this node (`me`) now has this state. Empty: not known.
-    pub fn owners(&self, me: &str, state: HookState) -> (String, String) {
+    pub(crate) fn owners(&self, me: &str, state: HookState) -> (String, String) {
         let known = |owner: &Option<String>| owner.clone().unwrap_or_default();
         match (state, self.owner.as_deref() == Some(me)) {
             (HookState::Owner, true) => (known(&self.previous_owner), me.to_owned()),
@@ -74,12 +74,12 @@ impl LastNotified {
 
 impl Vip {
     /// What the hooks were last told, and this node's priority, or 0.
-    pub fn state_and_priority(&self, view: &View) -> (Option<HookState>, u8) {
+    pub(crate) fn state_and_priority(&self, view: &View) -> (Option<HookState>, u8) {
         (self.last_notified.state(), self.checks(view).priority().map_or(0, |priority| priority.0))
     }
 
     /// Runs the hooks if the state has changed since the last call.
-    pub fn notify(&mut self, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn notify(&mut self, view: &View, outbox: &mut Outbox) {
         let state = self.hook_state(view);
         let awaits_checks = state == Some(HookState::Fault)
             && self.last_notified.state().is_none()

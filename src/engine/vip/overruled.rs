@@ -29,7 +29,7 @@ struct Host {
 
 impl Overruled {
     /// Returns true if the host was not overruled before.
-    pub fn add(&mut self, mac: MacAddr, now: Instant) -> bool {
+    pub(crate) fn add(&mut self, mac: MacAddr, now: Instant) -> bool {
         if self.contains(mac, now) {
             return false;
         }
@@ -41,22 +41,22 @@ impl Overruled {
         true
     }
 
-    pub fn macs(&self, now: Instant) -> impl Iterator<Item = MacAddr> {
+    pub(crate) fn macs(&self, now: Instant) -> impl Iterator<Item = MacAddr> {
         self.hosts.iter().filter(move |host| now.since(host.answered_at) < LIFETIME).map(|host| host.mac)
     }
 
     /// A note for each host, because it may really have the VIP of this name.
-    pub fn notes(&self, name: &str, now: Instant) -> impl Iterator<Item = String> {
+    pub(crate) fn notes(&self, name: &str, now: Instant) -> impl Iterator<Item = String> {
         self.macs(now)
             .map(move |mac| format!("{name}: answers of {mac} are ignored, because of `move --force`"))
     }
 
-    pub fn contains(&self, mac: MacAddr, now: Instant) -> bool {
+    pub(crate) fn contains(&self, mac: MacAddr, now: Instant) -> bool {
         self.macs(now).any(|known| known == mac)
     }
 
     /// Notes an answer of an overruled host. Returns true if a repetition is due.
-    pub fn answered(&mut self, mac: MacAddr, now: Instant) -> bool {
+    pub(crate) fn answered(&mut self, mac: MacAddr, now: Instant) -> bool {
         let Some(host) = self.hosts.iter_mut().find(|host| host.mac == mac) else { return false };
         let is_due = now.since(host.answered_at) >= REPEAT_INTERVAL;
         if is_due {

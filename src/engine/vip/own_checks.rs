@@ -17,26 +17,26 @@ pub(crate) struct OwnChecks<'a> {
 
 impl<'a> OwnChecks<'a> {
     /// `is_held`: this node owns the VIP.
-    pub fn new(config: &'a VipConfig, is_held: bool, view: &View<'a>) -> OwnChecks<'a> {
+    pub(crate) fn new(config: &'a VipConfig, is_held: bool, view: &View<'a>) -> OwnChecks<'a> {
         // G4: a check without a result can keep a present owner, but never make a new one.
         let trust = if is_held { view.node.trust(view.now) } else { Trust::Nothing };
         OwnChecks { config, node: view.node, trust }
     }
 
     /// This node's priority for the VIP, before its checks change it.
-    pub fn base(self) -> Priority {
+    pub(crate) fn base(self) -> Priority {
         self.config.priority.map_or(self.node.config.base(), Priority)
     }
 
     /// This node's priority after the checks. `None`: it must not own the VIP, unless no other node is better.
-    pub fn priority(self) -> Option<Priority> {
+    pub(crate) fn priority(self) -> Option<Priority> {
         self.node.health.priority(self.base(), self.config.tracks(), self.trust)
     }
 
     /// This node's priority as a candidate. If its checks have failed, it is still one, in case no node is healthy.
     /// Clients then get a refused connection instead of no answer, and other services on the host may still work.
     /// `None`: a check has no result, the fence is late, or the node [must release](OwnChecks::must_release) the VIP.
-    pub fn candidate_priority(self) -> Option<Priority> {
+    pub(crate) fn candidate_priority(self) -> Option<Priority> {
         if let Some(priority) = self.priority() {
             return Some(priority);
         }
@@ -47,28 +47,28 @@ impl<'a> OwnChecks<'a> {
 
     /// Whether `all_failed = "release"` forbids this node the VIP, even if no other node is better. A failed log disk
     /// alone does not, because nginx still answers.
-    pub fn must_release(self) -> bool {
+    pub(crate) fn must_release(self) -> bool {
         self.node.config.release_if_all_failed
             && !self.node.health.checks.only_lacks_logs(self.config.tracks(), self.trust)
     }
 
     /// Whether one of the checks has failed, also if that only lowers the priority.
-    pub fn has_failed(self) -> bool {
+    pub(crate) fn has_failed(self) -> bool {
         self.node.health.checks.failure(self.config.tracks()).is_some()
     }
 
     /// Whether the service stops gracefully, and so finishes its connections.
-    pub fn is_closing(self) -> bool {
+    pub(crate) fn is_closing(self) -> bool {
         self.node.health.checks.is_closing(self.config.tracks())
     }
 
     /// Which checks count as passed while they have no result.
-    pub fn trust(self) -> Trust {
+    pub(crate) fn trust(self) -> Trust {
         self.trust
     }
 
     /// Why the VIP's `only` or `role` does not allow this node to own it. `None`: they do.
-    pub fn placement_exclusion(self) -> Option<Ineligible> {
+    pub(crate) fn placement_exclusion(self) -> Option<Ineligible> {
         let only = &self.config.only;
         if !only.is_empty() && !only.contains(&self.node.config.record.name) {
             return Some(Ineligible::NotListed(only.clone()));

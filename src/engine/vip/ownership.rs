@@ -33,7 +33,7 @@ pub(super) struct Ownership {
 }
 
 impl Ownership {
-    pub fn new(first_term: Term, now: Instant) -> Ownership {
+    pub(crate) fn new(first_term: Term, now: Instant) -> Ownership {
         Ownership {
             own_term: first_term,
             contested: false,
@@ -45,71 +45,71 @@ impl Ownership {
         }
     }
 
-    pub fn resume(&mut self, term: Term) {
+    pub(crate) fn resume(&mut self, term: Term) {
         self.own_term = term;
     }
 
     /// Notes that this node has taken the VIP over.
-    pub fn took_over(&mut self, term: Term) {
+    pub(crate) fn took_over(&mut self, term: Term) {
         self.own_term = self.own_term.max(term);
     }
 
     /// Notes that this node follows a second owner, in this term. The next step treats that as a change of the owner.
-    pub fn succeed(&mut self, second: (NodeId, Term), term: Term) {
+    pub(crate) fn succeed(&mut self, second: (NodeId, Term), term: Term) {
         self.owner = Some(second);
         self.took_over(term);
     }
 
-    pub fn node(&self) -> Option<NodeId> {
+    pub(crate) fn node(&self) -> Option<NodeId> {
         self.owner.map(|(node, _)| node)
     }
 
-    pub fn owner(&self) -> Option<(NodeId, Term)> {
+    pub(crate) fn owner(&self) -> Option<(NodeId, Term)> {
         self.owner
     }
 
     /// The owner and its term, if that is another node.
-    pub fn peer(&self, view: &View) -> Option<(NodeId, Term)> {
+    pub(crate) fn peer(&self, view: &View) -> Option<(NodeId, Term)> {
         self.owner.filter(|(node, _)| *node != view.me())
     }
 
-    pub fn term(&self) -> Option<Term> {
+    pub(crate) fn term(&self) -> Option<Term> {
         self.owner.map(|(_, term)| term)
     }
 
     /// Since when the VIP has this owner, or none.
-    pub fn since(&self) -> Instant {
+    pub(crate) fn since(&self) -> Instant {
         self.since
     }
 
-    pub fn is_contested(&self) -> bool {
+    pub(crate) fn is_contested(&self) -> bool {
         self.contested
     }
 
     /// The other nodes that have owned the VIP, and when each one was last known to own it.
-    pub fn earlier_owners(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+    pub(crate) fn earlier_owners(&self) -> impl Iterator<Item = (NodeId, Instant)> {
         self.earlier_owners.iter().map(|(node, end)| (*node, *end))
     }
 
     /// The other node that has owned the VIP last, and until when.
-    pub fn last_owner(&self) -> Option<(NodeId, Instant)> {
+    pub(crate) fn last_owner(&self) -> Option<(NodeId, Instant)> {
         self.earlier_owners().max_by_key(|(_, end)| *end)
     }
 
     /// The node that has owned the VIP last, which may be this one. `None`: the VIP has an owner, or has had none.
-    pub fn vanished_owner(&self) -> Option<NodeId> {
+    pub(crate) fn vanished_owner(&self) -> Option<NodeId> {
         self.latest.filter(|_| self.owner.is_none())
     }
 
     /// Why the present owner has taken the VIP over. `None`: its message has not arrived.
-    pub fn takeover_reason(&self) -> Option<&str> {
+    pub(crate) fn takeover_reason(&self) -> Option<&str> {
         self.takeover.as_ref().filter(|(owner, _)| Some(*owner) == self.owner).map(|(_, why)| why.as_str())
     }
 }
 
 impl Vip {
     /// The node that owns the VIP now, as far as this node knows.
-    pub fn owner(&self, view: &View) -> Owner {
+    pub(crate) fn owner(&self, view: &View) -> Owner {
         match (self.owner_and_term(view), self.until) {
             (Some((node, term)), Some(until)) if node == view.me() => Owner::Us { term, until },
             (Some((node, _)), _) => Owner::Peer(node),
@@ -118,7 +118,7 @@ impl Vip {
     }
 
     /// If several other nodes say that they own the VIP, the one with the highest term counts.
-    pub fn owner_and_term(&self, view: &View) -> Option<(NodeId, Term)> {
+    pub(crate) fn owner_and_term(&self, view: &View) -> Option<(NodeId, Term)> {
         if let (Some(term), Some(_)) = (self.held_term(), self.until) {
             return Some((view.me(), term));
         }
@@ -126,12 +126,12 @@ impl Vip {
     }
 
     /// False while a cloud has not confirmed that it routes to this owner.
-    pub fn is_routed_to(&self, owner: NodeId, view: &View) -> bool {
+    pub(crate) fn is_routed_to(&self, owner: NodeId, view: &View) -> bool {
         self.cloud.routes_to(owner, self.ownership.term(), view)
     }
 
     /// Since when the VIP has its owner, or none.
-    pub fn owned_since(&self) -> Instant {
+    pub(crate) fn owned_since(&self) -> Instant {
         self.ownership.since
     }
 
@@ -153,7 +153,7 @@ impl Vip {
     }
 
     /// Notes why a node has taken the VIP over.
-    pub fn note_takeover(&mut self, node: NodeId, term: Term, why: String) {
+    pub(crate) fn note_takeover(&mut self, node: NodeId, term: Term, why: String) {
         self.ownership.takeover = Some(((node, term), why));
     }
 

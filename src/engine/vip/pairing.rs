@@ -88,7 +88,7 @@ impl Vip {
     }
 
     /// Makes no request before `until`.
-    pub fn postpone_request(&mut self, until: Instant) {
+    pub(crate) fn postpone_request(&mut self, until: Instant) {
         self.candidacy.postpone(until);
     }
 
@@ -114,7 +114,7 @@ impl Vip {
 
     /// Why this node does not take over the VIP although no adverts arrive from the other node. `None`: nothing
     /// prevents it.
-    pub fn takeover_obstacle(&self, view: &View) -> Option<OwnerReason> {
+    pub(crate) fn takeover_obstacle(&self, view: &View) -> Option<OwnerReason> {
         let conditions = Conditions::of(view)?;
         if self.held_term().is_some() || view.is_alive(conditions.other) {
             return None;
@@ -194,7 +194,7 @@ impl Vip {
     }
 
     /// P8: notes that the other voter has released the VIP, which it has owned under this term.
-    pub fn note_other_term(&mut self, term: Term, view: &View) {
+    pub(crate) fn note_other_term(&mut self, term: Term, view: &View) {
         if view.needs_no_grants() && self.is_owned_here() && Some(term) >= self.held_term() {
             self.tenure.note_release(view.now);
             self.prevail(view);

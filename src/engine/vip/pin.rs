@@ -36,7 +36,7 @@ pub(crate) struct Pin {
 
 impl Pin {
     /// Continues what an earlier incarnation of the node `me` has stored.
-    pub fn resume(stored: &StoredMove, me: NodeId, now: Instant) -> Pin {
+    pub(crate) fn resume(stored: &StoredMove, me: NodeId, now: Instant) -> Pin {
         Pin {
             is_here: stored.to == Some(me),
             until: stored.rest.map(|rest| now + rest),
@@ -47,33 +47,33 @@ impl Pin {
     }
 
     /// Whether the next incarnation must know of it.
-    pub fn must_be_stored(&self, now: Instant) -> bool {
+    pub(crate) fn must_be_stored(&self, now: Instant) -> bool {
         self.is_here(now) || !self.unaware.is_empty()
     }
 
-    pub fn stored(&self, vip: VipId, overruled: Vec<MacAddr>, now: Instant) -> StoredMove {
+    pub(crate) fn stored(&self, vip: VipId, overruled: Vec<MacAddr>, now: Instant) -> StoredMove {
         let (rest, unaware) =
             (self.until.map(|until| until.since(now)), self.unaware.iter().copied().collect());
         StoredMove { vip, to: self.target, rest, unaware, overruled }
     }
 
     /// Whether a move to this node is in force.
-    pub fn is_here(&self, now: Instant) -> bool {
+    pub(crate) fn is_here(&self, now: Instant) -> bool {
         self.is_here && self.until.is_none_or(|until| now < until)
     }
 
     /// Whether an operator has just given a command.
-    pub fn is_fresh(&self, now: Instant) -> bool {
+    pub(crate) fn is_fresh(&self, now: Instant) -> bool {
         self.fresh_until.is_some_and(|until| now < until)
     }
 
     /// Whether the node's bid shows a move to it that is still in force.
-    pub fn is_at(&self, node: NodeId, bid: &Bid) -> bool {
+    pub(crate) fn is_at(&self, node: NodeId, bid: &Bid) -> bool {
         bid.pinned && !self.unaware.contains(&node)
     }
 
     /// When the command stops being fresh, or a move to this node ends by itself.
-    pub fn next(&self, now: Instant) -> Next {
+    pub(crate) fn next(&self, now: Instant) -> Next {
         Next::changes(&[self.until, self.fresh_until], now)
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct RouterLink {
 
 impl Vip {
     /// Returns true if the router's state has changed.
-    pub fn set_router(&mut self, link: Option<RouterLink>) -> bool {
+    pub(crate) fn set_router(&mut self, link: Option<RouterLink>) -> bool {
         // Notify programs now follow the VIP, and must learn its state.
         if self.router.is_some() && link.is_none() {
             self.last_notified = Default::default();
@@ -39,7 +39,7 @@ impl Vip {
     }
 
     /// Whether this node's virtual router must not be the master, unless it hears another one.
-    pub fn keeps_router_back(&self, view: &View) -> bool {
+    pub(crate) fn keeps_router_back(&self, view: &View) -> bool {
         matches!(self.owner(view), Owner::Peer(_))
     }
 

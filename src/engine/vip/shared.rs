@@ -27,7 +27,7 @@ pub(super) struct SharedConditions {
 }
 
 impl SharedConditions {
-    pub fn of(view: &View) -> SharedConditions {
+    pub(crate) fn of(view: &View) -> SharedConditions {
         let View { election, node, now, .. } = *view;
         SharedConditions {
             voters: election.voters.stamp(),

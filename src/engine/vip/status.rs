@@ -20,7 +20,7 @@ const MOVING_TIME: Duration = Duration::from_secs(1);
 
 impl Vip {
     /// Addresses, interface and neighbors are empty: the daemon fills them in. So is the forecast.
-    pub fn status(&self, view: &View) -> control::Vip {
+    pub(crate) fn status(&self, view: &View) -> control::Vip {
         let now = view.now;
         let ranking = self.ranking(view);
         let fitness = self.fitness(view);
@@ -126,7 +126,7 @@ impl Vip {
     }
 
     /// What may be intended, and so changes no verdict.
-    pub fn notes(&self, view: &View) -> Vec<String> {
+    pub(crate) fn notes(&self, view: &View) -> Vec<String> {
         let mut notes: Vec<String> = self.conflicts.overruled.notes(self.name(), view.now).collect();
         if let Some(owner) = self.ownership.node() {
             notes.extend(VipPorts::new(&self.config, view).notes(owner));
@@ -134,7 +134,7 @@ impl Vip {
         notes
     }
 
-    pub fn warnings(&self, view: &View) -> Vec<Problem> {
+    pub(crate) fn warnings(&self, view: &View) -> Vec<Problem> {
         let (vip, mut warnings) = (self.name(), Vec::new());
         for why in self.lasting_conflict(view).into_iter().chain(self.conflicts.unmanaged()) {
             warnings.push(ProblemKind::AddressInUse { vip, why: &why.to_string() }.into());
@@ -170,7 +170,7 @@ impl Vip {
     }
 
     /// Why this node could not own the VIP now. `None`: no cause is known.
-    pub fn obstacle(&self, view: &View) -> Option<Ineligible> {
+    pub(crate) fn obstacle(&self, view: &View) -> Option<Ineligible> {
         self.exclusion(view).or_else(|| self.local.fault(view.now)).or_else(|| self.problem(view))
     }
 

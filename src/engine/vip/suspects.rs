@@ -26,7 +26,7 @@ struct Suspect {
 
 impl Suspects {
     /// Notes an answer of a host that had to be silent from `silent_from` on.
-    pub fn answered(
+    pub(crate) fn answered(
         &mut self,
         mac: MacAddr,
         silent_from: Instant,
@@ -52,16 +52,16 @@ impl Suspects {
         self.hosts.truncate(MAX_RESPONDERS);
     }
 
-    pub fn is_confirmed(&self, mac: MacAddr) -> bool {
+    pub(crate) fn is_confirmed(&self, mac: MacAddr) -> bool {
         self.hosts.iter().any(|host| host.mac == mac && host.is_confirmed)
     }
 
     /// Returns true if a probe must be sent now.
-    pub fn take_probe(&mut self, now: Instant) -> bool {
+    pub(crate) fn take_probe(&mut self, now: Instant) -> bool {
         self.probe_at.take_if(|at| *at <= now).is_some() && self.hosts.iter().any(|host| !host.is_confirmed)
     }
 
-    pub fn probe_at(&self) -> Option<Instant> {
+    pub(crate) fn probe_at(&self) -> Option<Instant> {
         self.probe_at
     }
 }

@@ -11,12 +11,12 @@ pub(crate) struct Majority<'a> {
 }
 
 impl<'a> Majority<'a> {
-    pub fn new(view: &'a View<'a>) -> Majority<'a> {
+    pub(crate) fn new(view: &'a View<'a>) -> Majority<'a> {
         Majority { view }
     }
 
     /// Why the voters cannot decide any change, and what leads out. `None`: they can, or one of two decides alone.
-    pub fn why_undecidable(&self) -> Option<String> {
+    pub(crate) fn why_undecidable(&self) -> Option<String> {
         let View { election, now, .. } = *self.view;
         let set = election.voters.set().filter(|_| election.voters.mode() == Mode::Quorum)?;
         let (alive, absent): (Vec<NodeId>, Vec<NodeId>) =
@@ -48,7 +48,7 @@ impl<'a> Majority<'a> {
     }
 
     /// What an operator can do while too many voters are absent.
-    pub fn way_to_majority(&self) -> String {
+    pub(crate) fn way_to_majority(&self) -> String {
         let View { election, now, .. } = *self.view;
         let Some(set) = election.voters.set() else { return "see `haclusterd doctor`".into() };
         if election.voters.is_removed(election.me) {
@@ -73,7 +73,7 @@ impl<'a> Majority<'a> {
     }
 
     /// The warning that the VIPs have a majority, but changes of the cluster have none.
-    pub fn restore_warning(&self) -> Option<Problem> {
+    pub(crate) fn restore_warning(&self) -> Option<Problem> {
         let View { election, now, .. } = *self.view;
         if election.abstaining.is_empty() || !election.lease.in_contact(now) {
             return None;

@@ -25,12 +25,12 @@ pub(crate) struct Yielding<'a> {
 }
 
 impl<'a> Yielding<'a> {
-    pub fn new(view: &'a View<'a>) -> Yielding<'a> {
+    pub(crate) fn new(view: &'a View<'a>) -> Yielding<'a> {
         Yielding { view }
     }
 
     /// `None`: this node has no voter set yet.
-    pub fn roster(&self) -> Option<Roster> {
+    pub(crate) fn roster(&self) -> Option<Roster> {
         let View { election, now, .. } = *self.view;
         let config = &self.view.node.config;
 
@@ -89,7 +89,7 @@ impl<'a> Yielding<'a> {
     }
 
     /// The next voter set of this node's stop. `None`: there is none now, or another stopping voter proposes it.
-    pub fn next_yield(&self, roster: &Roster) -> Option<Seats> {
+    pub(crate) fn next_yield(&self, roster: &Roster) -> Option<Seats> {
         let View { election, now, .. } = *self.view;
         let since = self.view.node.yields_since?;
         let first =
@@ -102,7 +102,7 @@ impl<'a> Yielding<'a> {
     }
 
     /// Whether this stopping node must go on voting.
-    pub fn is_yielding(&self) -> bool {
+    pub(crate) fn is_yielding(&self) -> bool {
         let View { election, now, .. } = *self.view;
         let voters = &election.voters;
         let (Some(since), Some(roster), Some(seats)) =
@@ -125,14 +125,14 @@ impl<'a> Yielding<'a> {
     }
 
     /// Whether this node should have yielded its vote, but still has it.
-    pub fn has_failed_to_yield(&self) -> bool {
+    pub(crate) fn has_failed_to_yield(&self) -> bool {
         let election = self.view.election;
         let plan = || self.roster()?.yield_plan(election.voters.seats()?);
         self.view.node.yields_since.is_some() && self.view.votes() && plan().is_some()
     }
 
     /// Whether these nodes would yield their votes if they were stopped now.
-    pub fn would_yield(&self, nodes: &[NodeId]) -> bool {
+    pub(crate) fn would_yield(&self, nodes: &[NodeId]) -> bool {
         let now = self.view.now;
         let Some(mut roster) = self.roster() else { return false };
         for member in roster.members.iter_mut().filter(|member| nodes.contains(&member.node)) {

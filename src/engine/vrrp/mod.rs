@@ -12,5 +12,5 @@ mod router;
 pub mod routers;
 mod second_master;
 
-pub use report::{InstanceReport, RouterCounts};
+pub use report::InstanceReport;
 pub use router::*;

@@ -51,7 +51,7 @@ pub struct InstanceReport {
 
 impl VirtualRouters {
     /// A report for each VIP and virtual router. If both have the same ID, that of the virtual router.
-    pub fn instance_reports(&self, view: &View, vips: &Vips) -> BTreeMap<VipId, InstanceReport> {
+    pub(crate) fn instance_reports(&self, view: &View, vips: &Vips) -> BTreeMap<VipId, InstanceReport> {
         let of_vips = vips.iter().map(|vip| {
             let (state, priority) = vip.state_and_priority(view);
             (vip.id(), InstanceReport { state, priority, ..InstanceReport::default() })
@@ -66,7 +66,7 @@ impl VirtualRouters {
     }
 
     /// Shows a VIP without an owner as served if its virtual router has a master, which may be outside the cluster.
-    pub fn with_master(&self, id: VipId, vip: Vip, view: &View, vips: &Vips) -> Vip {
+    pub(crate) fn with_master(&self, id: VipId, vip: Vip, view: &View, vips: &Vips) -> Vip {
         if vip.state != VipState::Unowned {
             return vip;
         }
@@ -78,7 +78,7 @@ impl VirtualRouters {
     }
 
     /// Runs the hooks for the virtual routers and groups whose state has changed since the last call.
-    pub fn notify(&mut self, view: &View, vips: &Vips, outbox: &mut Outbox) {
+    pub(crate) fn notify(&mut self, view: &View, vips: &Vips, outbox: &mut Outbox) {
         if self.is_adopting() {
             return;
         }
@@ -169,7 +169,7 @@ impl VirtualRouters {
 
     /// The state of each virtual router. Its owner is the master. For a master on another host, only the address is
     /// known.
-    pub fn status(&self, view: &View, vips: &Vips) -> Vec<Vip> {
+    pub(crate) fn status(&self, view: &View, vips: &Vips) -> Vec<Vip> {
         (0..self.list.len()).map(|at| self.status_of(at, view, vips)).collect()
     }
 
@@ -242,7 +242,7 @@ impl VirtualRouters {
 
 impl RouterState {
     /// The last advert of another master, and when it arrived. `None`: there was none lately.
-    pub fn other_master(&self, now: Instant) -> Option<(Advert, Instant)> {
+    pub(crate) fn other_master(&self, now: Instant) -> Option<(Advert, Instant)> {
         self.master.filter(|(advert, at)| now.since(*at) < advert.interval * MASTER_ADVERTS)
     }
 

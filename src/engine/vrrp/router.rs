@@ -108,12 +108,12 @@ impl Router {
     }
 
     /// Lets [`Settings::startup_delay`] begin.
-    pub fn note_start(&mut self, now: Instant) {
+    pub(crate) fn note_start(&mut self, now: Instant) {
         self.started_at = now;
     }
 
     /// Notes that the daemon has stood still until now, so it cannot know yet whether the master was silent.
-    pub fn note_stall(&mut self, now: Instant) {
+    pub(crate) fn note_stall(&mut self, now: Instant) {
         if self.state == State::Backup {
             self.timer = self.timer.max(Some(now + CATCH_UP_TIME));
         }
@@ -127,7 +127,7 @@ impl Router {
 
     /// The priority in this router's adverts.
     #[must_use]
-    pub fn priority(&self) -> u8 {
+    pub(crate) fn priority(&self) -> u8 {
         self.priority
     }
 
@@ -146,7 +146,7 @@ impl Router {
     }
 
     /// Changes the settings. The present timer continues.
-    pub fn configure(&mut self, settings: Settings) {
+    pub(crate) fn configure(&mut self, settings: Settings) {
         self.settings = settings;
     }
 
@@ -239,7 +239,7 @@ impl Router {
     }
 
     /// Makes a master a backup, because another router of its group is no longer a master.
-    pub fn yield_now(&mut self, now: Instant) {
+    pub(crate) fn yield_now(&mut self, now: Instant) {
         if self.state == State::Master {
             self.become_backup(self.settings.interval, now);
         }

@@ -86,7 +86,7 @@ pub(crate) struct VirtualRouters {
 }
 
 impl VirtualRouters {
-    pub fn new(configs: &[RouterConfig], now: Instant) -> VirtualRouters {
+    pub(crate) fn new(configs: &[RouterConfig], now: Instant) -> VirtualRouters {
         let mut list: Vec<_> = configs.iter().map(|config| RouterState::new(config.clone(), now)).collect();
         list.iter_mut().for_each(|state| state.router.note_start(now));
         VirtualRouters { list, groups: BTreeMap::new() }
@@ -102,7 +102,7 @@ impl VirtualRouters {
 
     /// The old and new IDs of the routers that continue with this configuration. Those whose addresses are just being added or
     /// removed are left out: that must end first.
-    pub fn continued(&self, configs: &[RouterConfig]) -> BTreeMap<VipId, VipId> {
+    pub(crate) fn continued(&self, configs: &[RouterConfig]) -> BTreeMap<VipId, VipId> {
         let ids = |next: &RouterConfig| {
             let router = &self.list[Self::predecessor(&self.list, next)?];
             let is_settled = router.local.addresses.is_held() || router.local.addresses.is_absent();
@@ -113,7 +113,7 @@ impl VirtualRouters {
 
     /// Changes the configuration. A router that keeps its VRID, and its addresses or its name, keeps its state. The others
     /// send their last adverts.
-    pub fn reconfigure(&mut self, configs: &[RouterConfig], outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn reconfigure(&mut self, configs: &[RouterConfig], outbox: &mut Outbox, now: Instant) {
         let mut old = std::mem::take(&mut self.list);
         for config in configs {
             let known = Self::predecessor(&old, config).map(|at| old.swap_remove(at));
@@ -131,7 +131,7 @@ impl VirtualRouters {
 
     /// Prepares the routers that a reload has added to VIPs, and their groups. Where this node owns the VIP, they start as
     /// master, so that the addresses stay.
-    pub fn adopt(&mut self, vips: &Vips, now: Instant) {
+    pub(crate) fn adopt(&mut self, vips: &Vips, now: Instant) {
         for at in 0..self.list.len() {
             let vip = self.group_of(at).find_map(|router| vips.get(router.id()));
             let router = &mut self.list[at];
@@ -148,21 +148,21 @@ impl VirtualRouters {
     }
 
     /// Tells each VIP whether it has a virtual router.
-    pub fn link(&self, vips: &mut Vips) {
+    pub(crate) fn link(&self, vips: &mut Vips) {
         for vip in vips.change_all() {
             vip.set_router(self.iter().find(|router| router.id() == vip.id()).map(RouterState::link));
         }
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &RouterState> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &RouterState> {
         self.list.iter()
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut RouterState> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut RouterState> {
         self.list.iter_mut()
     }
 
-    pub fn get_mut(&mut self, id: VipId) -> Option<&mut RouterState> {
+    pub(crate) fn get_mut(&mut self, id: VipId) -> Option<&mut RouterState> {
         self.iter_mut().find(|router| router.id() == id)
     }
 
@@ -175,13 +175,13 @@ impl VirtualRouters {
     }
 
     /// When [`VirtualRouters::step`] must be called again.
-    pub fn deadline(&self, vips: &Vips) -> Option<Instant> {
+    pub(crate) fn deadline(&self, vips: &Vips) -> Option<Instant> {
         let due = |router: &RouterState| [router.router.deadline(), router.used(vips).addresses.deadline()];
         self.iter().flat_map(due).flatten().min()
     }
 
     /// Number of rejected adverts by reason. Empty if there are no virtual routers.
-    pub fn rejected_adverts(&self) -> BTreeMap<RejectReason, u64> {
+    pub(crate) fn rejected_adverts(&self) -> BTreeMap<RejectReason, u64> {
         let mut all = BTreeMap::new();
         for (router, why) in self.iter().flat_map(|router| RejectReason::ALL.map(|why| (router, why))) {
             *all.entry(why).or_default() += router.rejected.get(&why).unwrap_or(&0);
@@ -190,7 +190,13 @@ impl VirtualRouters {
     }
 
     /// Processes an advert for a virtual router of this node.
-    pub fn receive(&mut self, heard: &ReceivedAdvert, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
+    pub(crate) fn receive(
+        &mut self,
+        heard: &ReceivedAdvert,
+        view: &View,
+        vips: &mut Vips,
+        outbox: &mut Outbox,
+    ) {
         let Some(at) = self.iter().position(|router| router.id() == heard.vip) else { return };
         let (router, now) = (&mut self.list[at], view.now);
 
@@ -238,7 +244,7 @@ impl VirtualRouters {
     }
 
     /// Lets each virtual router do what is due, and updates its addresses.
-    pub fn step(&mut self, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
+    pub(crate) fn step(&mut self, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
         if self.is_adopting() {
             return;
         }
@@ -278,7 +284,7 @@ impl VirtualRouters {
     }
 
     /// Lets each master send a last advert and renew its addresses, so that the next incarnation has three whole intervals.
-    pub fn prepare_restart(&mut self, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
+    pub(crate) fn prepare_restart(&mut self, view: &View, vips: &mut Vips, outbox: &mut Outbox) {
         for router in &mut self.list {
             if !router.used(vips).addresses.is_held() {
                 continue;
@@ -408,11 +414,11 @@ impl RouterState {
         }
     }
 
-    pub fn id(&self) -> VipId {
+    pub(crate) fn id(&self) -> VipId {
         self.config.vip
     }
 
-    pub fn rank(&self) -> RouterRank {
+    pub(crate) fn rank(&self) -> RouterRank {
         RouterRank {
             priority: (self.router.state() != State::Init).then(|| self.router.priority()),
             address: self.primary,
@@ -420,12 +426,12 @@ impl RouterState {
     }
 
     /// Returns true if this router is the master.
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.router.state() == State::Master
     }
 
     /// Notes the state of the router's interface. See [`Input::Interfaces`](crate::Input::Interfaces).
-    pub fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, now: Instant) {
+    pub(crate) fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, now: Instant) {
         if state.is_ok() && self.interface.is_err() {
             self.local.addresses.announce_again(now);
             self.local.forget_refusal();
@@ -435,7 +441,7 @@ impl RouterState {
 
     /// Handles [`Input::LinksDown`](crate::Input::LinksDown). Unlike a VIP, the router is then ineligible: a low priority
     /// would not move it to a backup that does not preempt.
-    pub fn set_link_down(&mut self, why: Option<String>) {
+    pub(crate) fn set_link_down(&mut self, why: Option<String>) {
         if why.is_none() && self.link_down.is_some() {
             self.local.forget_refusal();
         }
@@ -443,7 +449,7 @@ impl RouterState {
     }
 
     /// Handles [`Input::AddressAnswered`](crate::Input::AddressAnswered).
-    pub fn address_answered(&mut self, mac: MacAddr, outbox: &mut Outbox, now: Instant) {
+    pub(crate) fn address_answered(&mut self, mac: MacAddr, outbox: &mut Outbox, now: Instant) {
         if self.leads() {
             self.second_master.answered(mac, now);
             self.log_conflict(outbox, now);
@@ -451,13 +457,13 @@ impl RouterState {
     }
 
     /// The warning that this router and another host are both master. `None`: no other master is known.
-    pub fn conflict(&self, now: Instant) -> Option<Problem> {
+    pub(crate) fn conflict(&self, now: Instant) -> Option<Problem> {
         let why = self.second_master.found(now)?.to_string();
         Some(ProblemKind::TwoMasters { vip: &self.config.name, why: &why }.into())
     }
 
     /// The warning that an interface or the kernel keeps this host from being the master. `None`: neither does.
-    pub fn host_warning(&self, view: &View) -> Option<Problem> {
+    pub(crate) fn host_warning(&self, view: &View) -> Option<Problem> {
         let (node, vip) = (&view.node.config.record.name, &self.config.name);
         let own = self.interface.as_ref().err().filter(|why| **why != Ineligible::UnknownInterface);
         if let Some(why) = own.or(self.link_down.as_ref()) {
@@ -481,22 +487,22 @@ impl RouterState {
     }
 
     /// The mistakes that an operator should correct.
-    pub fn troubles(&self, now: Instant) -> impl Iterator<Item = &String> {
+    pub(crate) fn troubles(&self, now: Instant) -> impl Iterator<Item = &String> {
         self.warnings.iter().filter(move |(_, at)| now.since(*at) < WARNING_TTL).map(|(text, _)| text)
     }
 
     /// See [`Router::note_stall`].
-    pub fn note_stall(&mut self, now: Instant) {
+    pub(crate) fn note_stall(&mut self, now: Instant) {
         self.router.note_stall(now);
     }
 
     /// See [`Input::Primary`](crate::Input::Primary).
-    pub fn set_primary(&mut self, address: Option<IpAddr>) {
+    pub(crate) fn set_primary(&mut self, address: Option<IpAddr>) {
         (self.primary, self.knows_primary) = (address, true);
     }
 
     /// Stays the master until then, as the previous incarnation was.
-    pub fn resume(&mut self, until: Instant) {
+    pub(crate) fn resume(&mut self, until: Instant) {
         self.router.inherit(until);
     }
 
@@ -512,7 +518,7 @@ impl RouterState {
         vips.get(self.id()).map_or(&self.local, Vip::local)
     }
 
-    pub fn used_mut<'a>(&'a mut self, vips: &'a mut Vips) -> &'a mut Local {
+    pub(crate) fn used_mut<'a>(&'a mut self, vips: &'a mut Vips) -> &'a mut Local {
         vips.follow_router(self.id(), self.link()).unwrap_or(&mut self.local)
     }
 
@@ -524,7 +530,7 @@ impl RouterState {
 
     /// Interval at which the end of the addresses is extended: at least one advert interval, because only an advert
     /// extends it. The end is then still two intervals away.
-    pub fn renewal_interval(&self, view: &View) -> Duration {
+    pub(crate) fn renewal_interval(&self, view: &View) -> Duration {
         view.renewal_interval().max(self.config.settings.interval)
     }
 

@@ -37,12 +37,12 @@ struct Adverts {
 }
 
 impl SecondMaster {
-    pub fn new(now: Instant) -> SecondMaster {
+    pub(crate) fn new(now: Instant) -> SecondMaster {
         SecondMaster { settled_at: now + DOUBT, prober: AddressProber::default(), adverts: None }
     }
 
     /// Returns true if a probe must be sent now. `interval`: that between two probes while no host answers.
-    pub fn probe(&mut self, interval: Duration, now: Instant) -> bool {
+    pub(crate) fn probe(&mut self, interval: Duration, now: Instant) -> bool {
         let is_answered = self.prober.macs(now).next().is_some();
         // Of two masters, one is new.
         let usual =
@@ -52,14 +52,14 @@ impl SecondMaster {
     }
 
     /// Notes that another host has answered for the addresses.
-    pub fn answered(&mut self, mac: MacAddr, now: Instant) {
+    pub(crate) fn answered(&mut self, mac: MacAddr, now: Instant) {
         if self.settled_at <= now {
             self.prober.heard(mac, now);
         }
     }
 
     /// Notes an advert whose sender should have become a backup.
-    pub fn advertised(&mut self, advert: Advert, now: Instant) {
+    pub(crate) fn advertised(&mut self, advert: Advert, now: Instant) {
         if self.settled_at <= now {
             let first_at = self.valid_adverts(now).map_or(now, |adverts| adverts.first_at);
             self.adverts = Some(Adverts { first_at, last_at: now, last: advert });
@@ -67,7 +67,7 @@ impl SecondMaster {
     }
 
     /// `None`: no other host has acted as the master for long.
-    pub fn found(&self, now: Instant) -> Option<OtherMaster> {
+    pub(crate) fn found(&self, now: Instant) -> Option<OtherMaster> {
         if let Some(adverts) = self.valid_adverts(now)
             && adverts.last_at.since(adverts.first_at) >= MIN_DURATION
         {

@@ -7,8 +7,11 @@
 pub(crate) mod client;
 pub(crate) mod server;
 
-pub use client::{ask, snapshot};
-pub use server::{Caller, Command, Handler, Recorder, Server};
+pub(crate) use client::ask;
+pub use client::snapshot;
+#[cfg(test)]
+pub(crate) use server::Caller;
+pub(crate) use server::{Command, Server};
 
 use haclusterd_proto::control::SCHEMA;
 use std::io;

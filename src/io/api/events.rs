@@ -34,7 +34,7 @@ pub(crate) fn exist(dir: &Path) -> bool {
 
 /// This node's last events.
 #[derive(Debug)]
-pub struct Events {
+pub(crate) struct Events {
     /// The oldest event first.
     kept: Mutex<VecDeque<LoggedEvent>>,
     writer: SyncSender<LoggedEvent>,
@@ -44,7 +44,7 @@ pub struct Events {
 impl Events {
     /// Reads the events stored in the state directory `dir`, and starts the thread that stores new ones there.
     #[must_use]
-    pub fn open(dir: &Path) -> Events {
+    pub(crate) fn open(dir: &Path) -> Events {
         let mut kept: VecDeque<LoggedEvent> = VecDeque::new();
         for event in [OLDER_FILE, CURRENT_FILE].iter().flat_map(|name| read(&dir.join(name))) {
             keep(&mut kept, event);
@@ -60,12 +60,12 @@ impl Events {
     }
 
     /// Adds an event that happened now. `warning`: it needs attention.
-    pub fn note(&self, warning: bool, text: &str) {
+    pub(crate) fn note(&self, warning: bool, text: &str) {
         self.note_kind(None, warning, text);
     }
 
     /// Like [`Events::note`], for an event that programs must recognize.
-    pub fn note_kind(&self, kind: Option<EventKind>, warning: bool, text: &str) {
+    pub(crate) fn note_kind(&self, kind: Option<EventKind>, warning: bool, text: &str) {
         let unix_ms = crate::io::sys::clock::wall_ms();
         let mut kept = locked(&self.kept);
         let id = kept.back().map_or(1, |last| last.id + 1);
@@ -80,13 +80,13 @@ impl Events {
 
     /// Returns the events that are newer than the one with this ID, the oldest first.
     #[must_use]
-    pub fn after(&self, id: u64) -> Vec<LoggedEvent> {
+    pub(crate) fn after(&self, id: u64) -> Vec<LoggedEvent> {
         locked(&self.kept).iter().filter(|event| event.id > id).cloned().collect()
     }
 
     /// Number of events that were not written to disk because too many were waiting.
     #[must_use]
-    pub fn unwritten(&self) -> u64 {
+    pub(crate) fn unwritten(&self) -> u64 {
         self.unwritten.load(Ordering::Relaxed)
     }
 }

@@ -2,7 +2,7 @@
 
 mod outages;
 
-pub use outages::{MIN_OUTAGE_MS, Note};
+pub(crate) use outages::{MIN_OUTAGE_MS, Note};
 
 use crate::io::locked;
 use haclusterd_proto::history::{Outage, OwnerChange};
@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
 /// Maximum number of changes. The oldest ones are forgotten.
-pub const MAX_CHANGES: usize = 4096;
+pub(crate) const MAX_CHANGES: usize = 4096;
 
 /// The changes that this node has seen, or has got from others.
 #[derive(Debug, Default)]
-pub struct History(Mutex<Changes>);
+pub(crate) struct History(Mutex<Changes>);
 
 #[derive(Debug, Default)]
 struct Changes {
@@ -41,7 +41,7 @@ fn was_delayed(known_ms: u64, new_ms: u64) -> bool {
 
 impl History {
     /// Adds changes that are new, or better notes of known ones.
-    pub fn add(&self, changes: impl IntoIterator<Item = OwnerChange>) {
+    pub(crate) fn add(&self, changes: impl IntoIterator<Item = OwnerChange>) {
         let mut known = locked(&self.0);
         for change in changes.into_iter().take(MAX_CHANGES).map(OwnerChange::bounded) {
             let key = (change.vip.clone(), change.term, change.to.clone());
@@ -67,7 +67,7 @@ impl History {
 
     /// The notes that name the previous owner, for those of these changes that do not.
     #[must_use]
-    pub fn better_than(&self, changes: &[OwnerChange]) -> Vec<OwnerChange> {
+    pub(crate) fn better_than(&self, changes: &[OwnerChange]) -> Vec<OwnerChange> {
         let known = locked(&self.0);
         let vague = changes.iter().filter(|change| change.from.is_none());
         let own =
@@ -77,13 +77,13 @@ impl History {
 
     /// The known versions of these notes that end earlier.
     #[must_use]
-    pub fn shorter_than(&self, notes: &[Note]) -> Vec<Note> {
+    pub(crate) fn shorter_than(&self, notes: &[Note]) -> Vec<Note> {
         let known = locked(&self.0);
         notes.iter().filter_map(|note| known.notes.shorter_than(note)).collect()
     }
 
     /// Adds notes of outages, or their ends.
-    pub fn add_notes(&self, notes: Vec<Note>) {
+    pub(crate) fn add_notes(&self, notes: Vec<Note>) {
         let mut known = locked(&self.0);
         if known.notes.add(notes) {
             known.version += 1;
@@ -92,7 +92,7 @@ impl History {
 
     /// The `count` notes of outages that end last.
     #[must_use]
-    pub fn notes(&self, count: usize) -> Vec<Note> {
+    pub(crate) fn notes(&self, count: usize) -> Vec<Note> {
         let mut all: Vec<Note> = locked(&self.0).notes.iter().cloned().collect();
         all.sort_by_key(|note| note.outage.end_ms());
         all.split_off(all.len().saturating_sub(count))
@@ -100,7 +100,7 @@ impl History {
 
     /// The notes of the outages that still last, by VIP.
     #[must_use]
-    pub fn open_notes(&self) -> BTreeMap<String, Vec<Note>> {
+    pub(crate) fn open_notes(&self) -> BTreeMap<String, Vec<Note>> {
         let mut open: BTreeMap<String, Vec<Note>> = BTreeMap::new();
         for note in locked(&self.0).notes.iter().filter(|note| note.outage.down_ms.is_none()) {
             open.entry(note.outage.vip.clone()).or_default().push(note.clone());
@@ -110,20 +110,20 @@ impl History {
 
     /// Each outage once, the oldest one first.
     #[must_use]
-    pub fn outages(&self) -> Vec<Outage> {
+    pub(crate) fn outages(&self) -> Vec<Outage> {
         let changes = self.last(usize::MAX);
         locked(&self.0).notes.outages(&changes)
     }
 
     /// When this owner has taken the VIP over, in milliseconds since 1970.
     #[must_use]
-    pub fn takeover_ms(&self, vip: &str, term: u64, owner: &str) -> Option<u64> {
+    pub(crate) fn takeover_ms(&self, vip: &str, term: u64, owner: &str) -> Option<u64> {
         locked(&self.0).all.get(&(vip.to_owned(), term, owner.to_owned())).map(|change| change.unix_ms)
     }
 
     /// From whom this owner has taken the VIP over, unless that was before `since_ms`.
     #[must_use]
-    pub fn previous_owner(&self, vip: &str, term: u64, owner: &str, since_ms: u64) -> Option<String> {
+    pub(crate) fn previous_owner(&self, vip: &str, term: u64, owner: &str, since_ms: u64) -> Option<String> {
         let known = locked(&self.0);
         let change = known.all.get(&(vip.to_owned(), term, owner.to_owned()))?;
         change.from.clone().filter(|_| change.unix_ms >= since_ms)
@@ -131,7 +131,7 @@ impl History {
 
     /// The newest `count` changes, the oldest one first, with what the notes of outages add to them.
     #[must_use]
-    pub fn last(&self, count: usize) -> Vec<OwnerChange> {
+    pub(crate) fn last(&self, count: usize) -> Vec<OwnerChange> {
         let mut changes = self.as_noted(count);
         locked(&self.0).notes.complete(&mut changes);
         changes
@@ -139,7 +139,7 @@ impl History {
 
     /// The newest `count` changes as they are stored and sent, the oldest one first.
     #[must_use]
-    pub fn as_noted(&self, count: usize) -> Vec<OwnerChange> {
+    pub(crate) fn as_noted(&self, count: usize) -> Vec<OwnerChange> {
         let known = locked(&self.0);
         let newest = known.by_time.iter().skip(known.all.len().saturating_sub(count));
         newest.map(|(_, key)| known.all[key].clone()).collect()
@@ -147,7 +147,7 @@ impl History {
 
     /// Rises with each change of the history.
     #[must_use]
-    pub fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         locked(&self.0).version
     }
 }

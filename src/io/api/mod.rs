@@ -1,6 +1,6 @@
 //! What the daemon offers to operators: the control socket, the status page with metrics, and the events.
 
 pub mod control;
-pub mod events;
-pub mod history;
-pub mod web;
+pub(crate) mod events;
+pub(crate) mod history;
+pub(crate) mod web;

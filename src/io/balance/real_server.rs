@@ -58,7 +58,7 @@ pub(crate) struct RealServer {
 }
 
 impl RealServer {
-    pub fn reconfigure(&mut self, config: &Config) {
+    pub(crate) fn reconfigure(&mut self, config: &Config) {
         self.is_member = config.node.role == Role::Member;
         (self.services, self.ipvs) = (config.services.clone(), config.ipvs.clone());
         let vips: BTreeSet<IpAddr> =
@@ -81,37 +81,37 @@ impl RealServer {
     }
 
     /// Notes that the host's addresses have changed.
-    pub fn host_changed(&mut self) {
+    pub(crate) fn host_changed(&mut self) {
         (self.renew_at, self.has_changed) = (Instant::default(), true);
     }
 
     /// The ports of `[[service]]` for which this host is a real server, with a copy by the operator.
-    pub fn configured_ports(&self, interfaces: &Interfaces) -> Ports {
+    pub(crate) fn configured_ports(&self, interfaces: &Interfaces) -> Ports {
         let own = || interfaces.host_addresses.iter().map(|(index, net)| (*index, net.addr()));
         let sockets = own().filter_map(|(_, addr)| self.ports_by_server.get(&addr)).flatten().copied();
         Ports(sockets.filter(|socket| own().any(|place| place == (LOOPBACK, socket.ip()))).collect())
     }
 
     /// Whether this node has a `[[service]]`.
-    pub fn has_services(&self) -> bool {
+    pub(crate) fn has_services(&self) -> bool {
         !self.services.is_empty()
     }
 
     /// Performs [`Action::Balance`](crate::engine::Action::Balance).
-    pub fn balance(&mut self, vip: VipId, servers: Vec<NodeServer>, draining: bool) {
+    pub(crate) fn balance(&mut self, vip: VipId, servers: Vec<NodeServer>, draining: bool) {
         self.balanced.insert(vip, (servers, draining));
         self.has_changed = true;
     }
 
     /// The ports whose connections do not end when this node hands a VIP over.
-    pub fn spared(&self, interfaces: &Interfaces) -> Ports {
+    pub(crate) fn spared(&self, interfaces: &Interfaces) -> Ports {
         let drains = |vip: &&Vip| self.balanced.get(&vip.id).is_some_and(|(_, draining)| *draining);
         let draining: BTreeSet<IpAddr> = interfaces.vips.iter().filter(drains).flat_map(Vip::ips).collect();
         Ports(self.ports.0.iter().copied().filter(|socket| !draining.contains(&socket.ip())).collect())
     }
 
     /// Adds, renews and removes the copies if that is due. Returns an input if the engine must know of a change.
-    pub async fn renew(
+    pub(crate) async fn renew(
         &mut self,
         interfaces: &Interfaces,
         installer: &mut Installer,
@@ -161,7 +161,7 @@ impl RealServer {
     }
 
     /// The plan for the thread of the services. `None`: it has not changed.
-    pub fn new_plan(&mut self, interfaces: &Interfaces, installer: &Installer) -> Option<Plan> {
+    pub(crate) fn new_plan(&mut self, interfaces: &Interfaces, installer: &Installer) -> Option<Plan> {
         let mut passive = self.ports.addresses();
         if !passive.is_empty() {
             let now = clock::now();

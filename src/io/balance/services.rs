@@ -24,7 +24,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The services that this host must run.
 #[derive(Debug, Clone, Default)]
-pub struct Plan {
+pub(crate) struct Plan {
     pub services: Arc<[Service]>,
     pub ipvs: Ipvs,
     pub node_services: Vec<NodeService>,
@@ -38,7 +38,7 @@ pub struct Plan {
 
 /// A port of a VIP that is balanced among the nodes.
 #[derive(Debug, Clone)]
-pub struct NodeService {
+pub(crate) struct NodeService {
     /// The VIP's name.
     pub name: String,
     pub target: Target,
@@ -49,16 +49,16 @@ pub struct NodeService {
 
 /// What operators are shown.
 #[derive(Debug, Default)]
-pub struct Status {
+pub(crate) struct Status {
     pub services: Arc<[ServiceState]>,
     pub warnings: Vec<Problem>,
 }
 
 /// Records an event. It must not block.
-pub type Log = Arc<dyn Fn(Event) + Send + Sync>;
+pub(crate) type Log = Arc<dyn Fn(Event) + Send + Sync>;
 
 /// The thread, which starts with the first service. If this is dropped, the kernel keeps the table: the daemon may only be restarting.
-pub struct Services {
+pub(crate) struct Services {
     /// `None` tells the thread to remove the services. There is no receiver until the thread runs.
     plans: watch::Sender<Option<Plan>>,
     status: Arc<ArcSwap<Status>>,
@@ -77,7 +77,7 @@ impl std::fmt::Debug for Services {
 
 impl Services {
     /// `socket`: the control socket. Its directory lasts as long as the kernel's table.
-    pub fn new(socket: &Path, log: Log) -> Services {
+    pub(crate) fn new(socket: &Path, log: Log) -> Services {
         let file = socket.with_extension("services");
         Services {
             plans: watch::Sender::new(None),
@@ -89,7 +89,7 @@ impl Services {
     }
 
     /// Replaces the plan, without waiting.
-    pub fn follow(&self, plan: Plan) {
+    pub(crate) fn follow(&self, plan: Plan) {
         let is_empty =
             plan.services.is_empty() && plan.node_services.is_empty() && plan.ipvs == Ipvs::default();
         self.plans.send_replace(Some(plan));
@@ -109,12 +109,12 @@ impl Services {
     }
 
     #[must_use]
-    pub fn status(&self) -> Arc<Status> {
+    pub(crate) fn status(&self) -> Arc<Status> {
         self.status.load_full()
     }
 
     /// Removes all services from the kernel.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         self.plans.send_replace(None);
         if tokio::time::timeout(STOP_TIMEOUT, self.plans.closed()).await.is_err() {
             tracing::warn!(

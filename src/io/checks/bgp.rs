@@ -22,7 +22,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(vips: Arc<[IpAddr]>) -> Checker {
+    pub(crate) fn new(vips: Arc<[IpAddr]>) -> Checker {
         Checker { vips, session: None }
     }
 }

@@ -15,14 +15,14 @@ use std::path::Path;
 const CHANGED: &str = "nonlocal-bind.json";
 
 /// Like [`try_listening_on_vips`], but logs a failure. That is no warning, because most sites listen on all addresses.
-pub fn allow_listening_on_vips(config: &Config, state_dir: &Path) {
+pub(crate) fn allow_listening_on_vips(config: &Config, state_dir: &Path) {
     if let Err(error) = try_listening_on_vips(config, state_dir) {
         tracing::info!("a proxy cannot listen on a VIP that this host does not have: {error}");
     }
 }
 
 /// Sets `ip_nonlocal_bind` for the families of the VIPs, if a check of a proxy allows that.
-pub fn try_listening_on_vips(config: &Config, state_dir: &Path) -> Result<(), String> {
+fn try_listening_on_vips(config: &Config, state_dir: &Path) -> Result<(), String> {
     if !config.checks.iter().any(|check| check.kind.needs_nonlocal_bind()) {
         return Ok(());
     }
@@ -54,7 +54,7 @@ pub fn try_listening_on_vips(config: &Config, state_dir: &Path) -> Result<(), St
 }
 
 /// Undoes what [`try_listening_on_vips`] has changed since the boot. A value that the operator had set stays.
-pub fn forbid_listening_on_vips(state_dir: &Path) -> Result<(), String> {
+pub(crate) fn forbid_listening_on_vips(state_dir: &Path) -> Result<(), String> {
     for family in changed(state_dir) {
         sysctl::set(&setting(&family), "0").map_err(|error| error.to_string())?;
     }

@@ -18,7 +18,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(check: &Check, path: PathBuf) -> Checker {
+    pub(crate) fn new(check: &Check, path: PathBuf) -> Checker {
         let worker = BlockingWorker::new(&check.name, move |(), result| drop(result.send(read(&path))));
         Checker { worker, timeout: check.timeout }
     }

@@ -48,7 +48,7 @@ struct Arp {
 }
 
 impl Checker {
-    pub fn new(check: &Check, gateway: Gateway, vips: Arc<ArcSwap<Vec<IpAddr>>>) -> Checker {
+    pub(crate) fn new(check: &Check, gateway: Gateway, vips: Arc<ArcSwap<Vec<IpAddr>>>) -> Checker {
         let (address, timeout) = (gateway.address, check.timeout);
         let ping = || {
             let mut sequence = 0_u16;

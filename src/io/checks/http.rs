@@ -31,7 +31,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(check: &Check, http: Http, all_nginx: super::AllNginx) -> Checker {
+    pub(crate) fn new(check: &Check, http: Http, all_nginx: super::AllNginx) -> Checker {
         Checker {
             client: Client::new(http),
             timeout: check.timeout,
@@ -113,7 +113,7 @@ pub(super) enum FailureKind {
 }
 
 impl Client {
-    pub fn new(http: Http) -> Client {
+    pub(crate) fn new(http: Http) -> Client {
         let tls = match http.url.tls {
             true => tls::config(http.ca.as_deref()),
             false => Err("the URL does not use TLS".into()),
@@ -122,7 +122,7 @@ impl Client {
     }
 
     /// Sends a request and checks the answer. The text of a failure starts with the URL.
-    pub async fn ask(&self, timeout: Duration) -> Result<Answer, Failure> {
+    pub(crate) async fn ask(&self, timeout: Duration) -> Result<Answer, Failure> {
         let timed_out = || Failure::new(FailureKind::TimedOut, timeout_reason("answer", timeout));
         let deadline = Instant::now() + timeout;
         let result = match timeout_at(deadline, TcpStream::connect(self.http.url.address)).await {
@@ -205,12 +205,12 @@ impl Client {
 }
 
 impl Failure {
-    pub fn new(kind: FailureKind, text: impl Into<String>) -> Failure {
+    pub(crate) fn new(kind: FailureKind, text: impl Into<String>) -> Failure {
         Failure { kind, text: text.into(), connected: true }
     }
 
     /// Marks a failure to connect.
-    pub fn before_connecting(self) -> Failure {
+    pub(crate) fn before_connecting(self) -> Failure {
         Failure { connected: false, ..self }
     }
 }

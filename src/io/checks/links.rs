@@ -40,7 +40,7 @@ struct Link {
 
 impl Links {
     /// Connects to the kernel, and reads the current state.
-    pub async fn watch() -> Result<Links, String> {
+    pub(crate) async fn watch() -> Result<Links, String> {
         let (send, state) = watch::channel(State::default());
         let events = Arc::new(move |event| send.send_modify(|state| state.apply(event)));
         let kernel = Kernel::start(events).await.map_err(|error| error.to_string())?;
@@ -48,14 +48,14 @@ impl Links {
     }
 
     /// Waits for the next change of any interface or address.
-    pub async fn changed(&mut self) {
+    pub(crate) async fn changed(&mut self) {
         if self.state.changed().await.is_err() {
             std::future::pending().await
         }
     }
 
     /// Whether an interface is up and has a carrier. `None`: it does not exist.
-    pub fn is_up(&self, name: &str) -> Option<bool> {
+    pub(crate) fn is_up(&self, name: &str) -> Option<bool> {
         self.state.borrow().links.values().find(|link| link.name == name).map(|link| link.up)
     }
 
@@ -64,7 +64,11 @@ impl Links {
     ///
     /// # Errors
     /// If there is no such interface, or it has no hardware address.
-    pub fn interface_for(&self, address: IpAddr, name: Option<&str>) -> Result<(u32, MacAddr), String> {
+    pub(crate) fn interface_for(
+        &self,
+        address: IpAddr,
+        name: Option<&str>,
+    ) -> Result<(u32, MacAddr), String> {
         let state = self.state.borrow();
         let index = match name {
             Some(name) => {
@@ -85,17 +89,17 @@ impl Links {
     }
 
     /// Whether the interface with this index is up and has a carrier.
-    pub fn can_send(&self, index: u32) -> bool {
+    pub(crate) fn can_send(&self, index: u32) -> bool {
         self.state.borrow().links.get(&index).is_some_and(|link| link.up)
     }
 
     /// The addresses of an interface in the order of the kernel's reports, except tentative ones and those that the daemon has added.
-    pub fn own_addresses(&self, index: u32) -> Vec<IpNet> {
+    pub(crate) fn own_addresses(&self, index: u32) -> Vec<IpNet> {
         self.state.borrow().own.iter().filter(|(at, _)| *at == index).map(|(_, net)| *net).collect()
     }
 
     /// The addresses of an interface that [`Links::own_addresses`] leaves out.
-    pub fn unusable_addresses(&self, index: u32) -> Vec<IpNet> {
+    pub(crate) fn unusable_addresses(&self, index: u32) -> Vec<IpNet> {
         let state = self.state.borrow();
         state.nets_of(index).filter(|net| !state.own.is_on(index, net.addr())).collect()
     }
@@ -103,7 +107,7 @@ impl Links {
 
 /// Asks which other hosts have these addresses, and collects their MAC addresses for this time. Addresses outside this host's networks are
 /// left out.
-pub async fn answering_hosts(
+pub(crate) async fn answering_hosts(
     addrs: BTreeSet<IpAddr>,
     time: Duration,
 ) -> Result<BTreeMap<IpAddr, BTreeSet<MacAddr>>, String> {
@@ -130,7 +134,7 @@ pub async fn answering_hosts(
 }
 
 /// Those of these addresses for which another host on the interface answers.
-pub async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet<IpAddr>, String> {
+pub(crate) async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet<IpAddr>, String> {
     let links = Links::watch().await?;
     let Some(first) = addrs.first() else { return Ok(addrs) };
     let (index, mac) = links.interface_for(*first, Some(interface))?;
@@ -152,7 +156,7 @@ pub async fn in_use(addrs: BTreeSet<IpAddr>, interface: &str) -> Result<BTreeSet
 
 /// The other interfaces of this host that answer ARP for the addresses of this one. By default, Linux answers on each interface that
 /// gets the request.
-pub async fn second_interfaces(interface: &str) -> Result<BTreeSet<String>, String> {
+pub(crate) async fn second_interfaces(interface: &str) -> Result<BTreeSet<String>, String> {
     let links = Links::watch().await?;
     let (index, mac) = links.interface_for(Ipv4Addr::UNSPECIFIED.into(), Some(interface))?;
     let own = links.state.borrow().nets_of(index).map(|net| net.addr()).find(IpAddr::is_ipv4);

@@ -24,8 +24,8 @@ mod udp;
 mod web_proxies;
 mod worker;
 
-pub use bind::{allow_listening_on_vips, forbid_listening_on_vips, try_listening_on_vips};
-pub use links::{answering_hosts, in_use, second_interfaces};
+pub(crate) use bind::{allow_listening_on_vips, forbid_listening_on_vips};
+pub(crate) use links::{answering_hosts, in_use, second_interfaces};
 pub(crate) use tls::Validity;
 pub(crate) use web_proxies::WebProxies;
 
@@ -119,7 +119,7 @@ fn subject(kind: &Kind, part: &str) -> Subject {
 
 /// Whether an nginx runs that a check would find.
 #[must_use]
-pub fn nginx_runs(vips: &[Vip]) -> bool {
+pub(crate) fn nginx_runs(vips: &[Vip]) -> bool {
     nginx::runs(&vips.iter().flat_map(Vip::ips).collect::<Vec<_>>())
 }
 
@@ -156,7 +156,7 @@ impl Running {
     }
 
     /// Makes the checks forget the failures that they keep until an operator clears them.
-    pub fn clear_failures(&self) {
+    pub(crate) fn clear_failures(&self) {
         for started in &self.checks {
             started.shared.nginx.clear_failures();
         }
@@ -173,7 +173,7 @@ impl Running {
     /// The addresses of the checked nginx at which a connection without data reaches no backend and is not logged.
     /// They can be wildcards.
     #[must_use]
-    pub fn nginx_endpoints(&self) -> Vec<SocketAddr> {
+    pub(crate) fn nginx_endpoints(&self) -> Vec<SocketAddr> {
         self.checks.iter().flat_map(|started| started.shared.nginx.endpoints()).collect()
     }
 
@@ -288,7 +288,7 @@ fn schedule(check: &Check) -> Interval {
 
 /// The first result of one part of a check.
 #[derive(Debug)]
-pub struct First {
+pub(crate) struct First {
     pub check: String,
     pub part: String,
     /// `None`: no result before the timeout.
@@ -298,7 +298,7 @@ pub struct First {
 }
 
 /// Runs all checks at the same time, and returns the first result of each part. Must be called inside a tokio runtime.
-pub async fn once(config: &Config, timeout: Duration) -> Vec<First> {
+pub(crate) async fn once(config: &Config, timeout: Duration) -> Vec<First> {
     let (send, mut results) = mpsc::unbounded_channel();
     let started = Instant::now();
     let report: Report = Arc::new(move |check: &str, part: &str, outcome| {

@@ -33,7 +33,7 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub fn new(config: &Config) -> Site {
+    pub(crate) fn new(config: &Config) -> Site {
         let mut weighted = BTreeSet::new();
         for check in config.checks.iter().filter(|check| check.counting.weight != 0) {
             weighted.insert(check.name.clone());
@@ -126,7 +126,7 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    pub fn new(check: &Check, command: &[String], site: Arc<ArcSwap<Site>>) -> Judge {
+    pub(crate) fn new(check: &Check, command: &[String], site: Arc<ArcSwap<Site>>) -> Judge {
         let words: Vec<&str> = command.iter().map(String::as_str).collect();
         Judge {
             check: check.name.clone(),
@@ -139,7 +139,7 @@ impl Judge {
         }
     }
 
-    pub async fn judge(&mut self, outcome: Outcome) -> Outcome {
+    pub(crate) async fn judge(&mut self, outcome: Outcome) -> Outcome {
         if !self.site.load().weighted.contains(&self.check) {
             return outcome;
         }

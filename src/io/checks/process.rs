@@ -29,7 +29,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(check: &Check, process: Process, port: Arc<HttpPort>) -> Checker {
+    pub(crate) fn new(check: &Check, process: Process, port: Arc<HttpPort>) -> Checker {
         let Process { programs, is_proxy, .. } = process.clone();
         let worker = BlockingWorker::new(&check.name, move |(), result| {
             let (pids, fds) = find(&programs);

@@ -16,7 +16,7 @@ pub(super) struct Published {
 
 impl Published {
     /// The TCP ports of a wildcard address or a VIP.
-    pub fn find(vips: &[IpAddr]) -> Vec<Published> {
+    pub(crate) fn find(vips: &[IpAddr]) -> Vec<Published> {
         let mut all = Vec::new();
         for pid in processes::all() {
             if processes::name(pid) == "docker-proxy" && !processes::has_own_namespace(pid, "net") {
@@ -40,12 +40,12 @@ impl Published {
     }
 
     /// Whether this is port 80 or 443.
-    pub fn is_web(&self) -> bool {
+    pub(crate) fn is_web(&self) -> bool {
         WEB_PORTS.contains(&self.socket.port())
     }
 
     /// Whether the process has the container's address. `must_be_sure`: look behind the first 8,000 routes too.
-    pub fn leads_to(self, pid: u32, must_be_sure: bool) -> bool {
+    pub(crate) fn leads_to(self, pid: u32, must_be_sure: bool) -> bool {
         let read = |file| match must_be_sure {
             true => fs::read_to_string(format!("/proc/{pid}/net/{file}")).unwrap_or_default(),
             false => processes::network_table(pid, file),

@@ -23,7 +23,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(check: &Check, script: Script, site: Arc<ArcSwap<Site>>) -> Checker {
+    pub(crate) fn new(check: &Check, script: Script, site: Arc<ArcSwap<Site>>) -> Checker {
         let judge = Judge::new(check, &script.command, site);
         let timeout = check.timeout;
         let mut has_passed = false;

@@ -14,7 +14,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(check: &Check, address: SocketAddr) -> Checker {
+    pub(crate) fn new(check: &Check, address: SocketAddr) -> Checker {
         Checker { address, timeout: check.timeout }
     }
 }

@@ -70,7 +70,7 @@ impl Validity {
 
     /// How many seconds before its end the certificate should have been renewed: `usual`, or the last quarter of a short
     /// lifetime. ACME clients renew it while a third or more is left.
-    pub fn margin(self, usual: i64) -> i64 {
+    pub(crate) fn margin(self, usual: i64) -> i64 {
         usual.min(self.to.saturating_sub(self.from) / 4)
     }
 }

@@ -15,7 +15,7 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(check: &Check, udp: Udp) -> Checker {
+    pub(crate) fn new(check: &Check, udp: Udp) -> Checker {
         Checker { udp, timeout: check.timeout }
     }
 

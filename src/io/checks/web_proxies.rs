@@ -21,7 +21,7 @@ pub(crate) struct WebProxies {
 
 impl WebProxies {
     /// Finds those with port 80 or 443 of a wildcard address or a VIP, also if Docker publishes it. This can block.
-    pub fn find(vips: &[IpAddr]) -> WebProxies {
+    pub(crate) fn find(vips: &[IpAddr]) -> WebProxies {
         let mut listeners = local::listeners();
         listeners.retain(|Listener { address, .. }| {
             local::WEB_PORTS.contains(&address.port())
@@ -57,7 +57,7 @@ pub(super) struct HttpPort {
 
 impl HttpPort {
     /// Looks at the proxy's processes. While nothing listens, the last result stays. This can block.
-    pub fn update(&self, pids: &[u32]) {
+    pub(crate) fn update(&self, pids: &[u32]) {
         let mut listeners = local::listeners();
         listeners.retain(|listener| listener.address.port() == 80);
 
@@ -72,7 +72,7 @@ impl HttpPort {
         *locked(&self.basis) = basis;
     }
 
-    pub fn sockets(&self) -> Vec<SocketAddr> {
+    pub(crate) fn sockets(&self) -> Vec<SocketAddr> {
         locked(&self.sockets).clone()
     }
 }

@@ -23,7 +23,7 @@ pub(super) enum WorkerError {
 
 impl WorkerError {
     /// Returns the reason as text: `hangs` if the call hangs.
-    pub fn describe(self, hangs: impl Into<String>) -> String {
+    pub(crate) fn describe(self, hangs: impl Into<String>) -> String {
         match self {
             WorkerError::NoThread(reason) => reason,
             WorkerError::Hangs => hangs.into(),
@@ -34,7 +34,7 @@ impl WorkerError {
 impl<Q: Send + 'static, T: Send + 'static> BlockingWorker<Q, T> {
     /// Starts the thread. For each request, `work` must send one result. It may clean up after that. The thread ends when this value
     /// is dropped and `work` has returned.
-    pub fn new(
+    pub(crate) fn new(
         name: &str,
         mut work: impl FnMut(Q, &mpsc::UnboundedSender<T>) + Send + 'static,
     ) -> BlockingWorker<Q, T> {
@@ -49,7 +49,7 @@ impl<Q: Send + 'static, T: Send + 'static> BlockingWorker<Q, T> {
 
     /// Runs the function and returns its result. If an earlier call has not returned yet, waits for that one instead, and returns its
     /// result.
-    pub async fn run(&mut self, request: Q, timeout: Duration) -> Result<T, WorkerError> {
+    pub(crate) async fn run(&mut self, request: Q, timeout: Duration) -> Result<T, WorkerError> {
         let requests = self.requests.as_ref().map_err(|reason| WorkerError::NoThread(reason.clone()))?;
         if !self.is_busy {
             requests.send(request).map_err(|_| WorkerError::Hangs)?;

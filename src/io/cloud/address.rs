@@ -53,7 +53,7 @@ struct Test {
 }
 
 impl CloudAddress {
-    pub fn new(settings: Settings, ip: IpAddr, host: Arc<Host>) -> CloudAddress {
+    pub(crate) fn new(settings: Settings, ip: IpAddr, host: Arc<Host>) -> CloudAddress {
         CloudAddress {
             settings,
             ip,
@@ -68,7 +68,7 @@ impl CloudAddress {
     }
 
     /// Returns where the address is, and what has failed.
-    pub async fn call(&mut self, purpose: Purpose) -> (Option<Location>, Option<Error>) {
+    pub(crate) async fn call(&mut self, purpose: Purpose) -> (Option<Location>, Option<Error>) {
         let mut location = None;
         let mut error = self.try_call(purpose, &mut location).await.err();
 

@@ -46,7 +46,7 @@ enum Method {
 }
 
 impl Aws {
-    pub async fn open(ip: IpAddr, clients: &Clients) -> Result<Aws> {
+    pub(crate) async fn open(ip: IpAddr, clients: &Clients) -> Result<Aws> {
         const INTERFACES: &str = "network/interfaces/macs/";
         let (subnets, vpc_networks) = match ip {
             IpAddr::V4(_) => ("subnet-ipv4-cidr-block", "vpc-ipv4-cidr-blocks"),

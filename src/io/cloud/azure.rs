@@ -59,7 +59,7 @@ fn is_updating(resource: &Value) -> bool {
 }
 
 impl Azure {
-    pub async fn open(ip: IpAddr, host: Arc<Host>) -> Result<Azure> {
+    pub(crate) async fn open(ip: IpAddr, host: Arc<Host>) -> Result<Azure> {
         let instance = Instance::ask(&*host.clients.metadata()?, ip).await?;
         let url = host
             .clients

@@ -93,22 +93,22 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub fn with(environment: Option<BTreeMap<String, String>>) -> Clients {
+    pub(crate) fn with(environment: Option<BTreeMap<String, String>>) -> Clients {
         Clients { environment, ..Clients::default() }
     }
 
-    pub fn variable(&self, name: &str) -> Option<String> {
+    pub(crate) fn variable(&self, name: &str) -> Option<String> {
         self.environment.as_ref().map_or_else(|| std::env::var(name).ok(), |all| all.get(name).cloned())
     }
 
     /// The client for `url`, or for the URL in the environment variable if that is set.
-    pub fn api(&self, variable: &str, url: &str) -> Result<Arc<Client>> {
+    pub(crate) fn api(&self, variable: &str, url: &str) -> Result<Arc<Client>> {
         self.of(self.variable(variable).as_deref().unwrap_or(url))
             .map_err(|error| error.remedy(&format!("correct {variable}")))
     }
 
     /// The client for the metadata service.
-    pub fn metadata(&self) -> Result<Arc<Client>> {
+    pub(crate) fn metadata(&self) -> Result<Arc<Client>> {
         self.of(&format!("http://{METADATA_SERVICE}"))
     }
 
@@ -122,12 +122,12 @@ impl Clients {
     }
 
     /// Shares no earlier answer with later requests.
-    pub fn forget_answers(&self) {
+    pub(crate) fn forget_answers(&self) {
         locked(&self.all).values().for_each(|client| client.recent.forget());
     }
 
     /// Whether an API has said that few requests are left. Hetzner Cloud and DigitalOcean count those of all nodes.
-    pub fn is_budget_low(&self) -> bool {
+    pub(crate) fn is_budget_low(&self) -> bool {
         locked(&self.all).values().any(|client| client.is_budget_low.load(Ordering::Relaxed))
     }
 }
@@ -153,22 +153,22 @@ struct Connection {
 }
 
 impl Client {
-    pub fn set_token(&self, token: Secret) {
+    pub(crate) fn set_token(&self, token: Secret) {
         *locked(&self.token) = token;
     }
 
     /// The value of the header `host`.
-    pub fn host(&self) -> &str {
+    pub(crate) fn host(&self) -> &str {
         self.url.authority().map_or("", |authority| authority.as_str())
     }
 
     /// The whole path of a request. `path` follows the client's URL.
-    pub fn path(&self, path: &str) -> String {
+    pub(crate) fn path(&self, path: &str) -> String {
         format!("{}{path}", self.url.path().trim_end_matches('/'))
     }
 
     /// Sends a request. It must be harmless to repeat it, because the server may just have closed an idle connection.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         method: &str,
         path: &str,
@@ -213,7 +213,11 @@ impl Client {
     }
 
     /// Runs a request that changes nothing, unless another address has just sent one with the same key.
-    pub async fn read(&self, key: &str, request: impl Future<Output = Result<Response>>) -> Result<Response> {
+    pub(crate) async fn read(
+        &self,
+        key: &str,
+        request: impl Future<Output = Result<Response>>,
+    ) -> Result<Response> {
         let lasting = async {
             let response = request.await?;
             if response.status.is_success() {
@@ -231,24 +235,24 @@ impl Client {
     }
 
     /// Reads with a bearer token.
-    pub async fn get_json(&self, path: &str) -> Result<Response> {
+    pub(crate) async fn get_json(&self, path: &str) -> Result<Response> {
         self.read(path, self.send_json("GET", path, Value::Null)).await
     }
 
     /// Like [`Client::send_json`], for a request that changes something.
-    pub async fn write_json(&self, method: &str, path: &str, body: Value) -> Result<Response> {
+    pub(crate) async fn write_json(&self, method: &str, path: &str, body: Value) -> Result<Response> {
         let response = self.send_json(method, path, body).await;
         self.recent.forget();
         response
     }
 
     /// Sends a request without a body to the metadata service.
-    pub async fn ask(&self, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<Response> {
+    pub(crate) async fn ask(&self, method: &str, path: &str, headers: &[(&str, &str)]) -> Result<Response> {
         self.read(path, self.send(method, path, headers, "")).await
     }
 
     /// Reads a text from the metadata service.
-    pub async fn text(&self, path: &str, headers: &[(&str, &str)]) -> Result<String> {
+    pub(crate) async fn text(&self, path: &str, headers: &[(&str, &str)]) -> Result<String> {
         let Response { status, text, .. } = self.ask("GET", path, headers).await?;
         let path = path.split('?').next().unwrap_or_default();
         if !status.is_success() {
@@ -258,7 +262,7 @@ impl Client {
     }
 
     /// Sends a request with a bearer token (RFC 6750) and JSON. `Value::Null`: without a body.
-    pub async fn send_json(&self, method: &str, path: &str, body: Value) -> Result<Response> {
+    pub(crate) async fn send_json(&self, method: &str, path: &str, body: Value) -> Result<Response> {
         let bearer = format!("Bearer {}", locked(&self.token).expose());
         let headers = [("authorization", &*bearer), ("content-type", "application/json")];
         self.send(method, path, &headers, &if body.is_null() { String::new() } else { body.to_string() })
@@ -347,7 +351,7 @@ pub(super) struct ListSize(usize);
 
 impl ListSize {
     /// Fails if the list is too large with this page.
-    pub fn add(&mut self, page: &str) -> Result<()> {
+    pub(crate) fn add(&mut self, page: &str) -> Result<()> {
         self.0 += page.len();
         if self.0 > MAX_LIST {
             let text = format!("the API's list is larger than {} MiB", MAX_LIST >> 20);

@@ -20,7 +20,7 @@ const SIGNS: [(&str, &str, Cloud); 7] = [
 
 /// The cloud to whose network this host is connected. Can take half a second.
 #[must_use]
-pub fn detect() -> Option<Cloud> {
+pub(crate) fn detect() -> Option<Cloud> {
     let names = |file: &str, sign: &str| {
         fs::read_to_string(format!("/sys/class/dmi/id/{file}")).is_ok_and(|text| text.contains(sign))
     };
@@ -40,6 +40,6 @@ pub fn detect() -> Option<Cloud> {
 
 /// Warnings about VIPs that lack `cloud` although this host runs in one.
 #[must_use]
-pub fn missing(config: &Config) -> Vec<String> {
+pub(crate) fn missing(config: &Config) -> Vec<String> {
     detect().map(|cloud| config.missing_cloud(cloud)).unwrap_or_default()
 }

@@ -21,7 +21,7 @@ pub(super) struct DigitalOcean {
 }
 
 impl DigitalOcean {
-    pub async fn open(ip: IpAddr, token_file: &Path, clients: &Clients) -> Result<DigitalOcean> {
+    pub(crate) async fn open(ip: IpAddr, token_file: &Path, clients: &Clients) -> Result<DigitalOcean> {
         if ip.is_ipv6() {
             return Err(format!("only IPv4 addresses can be moved; remove {ip} from the VIP").into());
         }

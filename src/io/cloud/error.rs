@@ -14,22 +14,22 @@ pub(super) struct Error {
 }
 
 impl Error {
-    pub fn new(cause: Cause, text: impl Into<String>) -> Error {
+    pub(crate) fn new(cause: Cause, text: impl Into<String>) -> Error {
         Error { cause, text: text.into(), retry_after: Duration::ZERO }
     }
 
     /// Whether it may be over with the next request.
-    pub fn is_transient(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         self.cause < Cause::Refused
     }
 
     /// Adds a remedy, unless the error is transient.
-    pub fn remedy(self, remedy: &str) -> Error {
+    pub(crate) fn remedy(self, remedy: &str) -> Error {
         if self.is_transient() { self } else { Error { text: format!("{}; {remedy}", self.text), ..self } }
     }
 
     /// The error with the greatest cause, and the longest wait of all.
-    pub fn worst(errors: impl IntoIterator<Item = Error>) -> Option<Error> {
+    pub(crate) fn worst(errors: impl IntoIterator<Item = Error>) -> Option<Error> {
         errors.into_iter().reduce(|first, next| {
             let retry_after = first.retry_after.max(next.retry_after);
             Error { retry_after, ..if next.cause > first.cause { next } else { first } }

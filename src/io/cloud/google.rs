@@ -46,7 +46,7 @@ async fn metadata(service: &Client, path: &str) -> Result<String> {
 }
 
 impl Google {
-    pub async fn open(ip: IpAddr, clients: &Clients) -> Result<Google> {
+    pub(crate) async fn open(ip: IpAddr, clients: &Clients) -> Result<Google> {
         let service = clients.metadata()?;
         let ask = |path| metadata(&service, path);
         let network = ask("instance/network-interfaces/0/network").await?;

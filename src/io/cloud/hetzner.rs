@@ -23,7 +23,7 @@ pub(super) struct Hetzner {
 }
 
 impl Hetzner {
-    pub async fn open(ip: IpAddr, token_file: &Path, clients: &Clients) -> Result<Hetzner> {
+    pub(crate) async fn open(ip: IpAddr, token_file: &Path, clients: &Clients) -> Result<Hetzner> {
         Ok(Hetzner {
             ip,
             api: clients.api("HCLOUD_ENDPOINT", "https://api.hetzner.cloud/v1")?,

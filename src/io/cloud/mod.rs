@@ -16,8 +16,8 @@ mod recent;
 mod response;
 mod trial;
 
-pub use detect::{detect, missing};
-pub use trial::{Step, trial};
+pub(crate) use detect::{detect, missing};
+pub(crate) use trial::{Step, trial};
 
 use crate::config::Config;
 use crate::engine::Input;
@@ -71,7 +71,7 @@ struct Host {
 }
 
 /// The tasks that call the clouds, one for each VIP.
-pub struct Clouds {
+pub(crate) struct Clouds {
     /// `None`: the thread does not run.
     thread: Option<Handle>,
     /// A task ends when its sender is dropped.
@@ -87,14 +87,14 @@ impl std::fmt::Debug for Clouds {
 }
 
 impl Clouds {
-    pub fn new(config: &Config, inputs: Inputs) -> Clouds {
+    pub(crate) fn new(config: &Config, inputs: Inputs) -> Clouds {
         let mut clouds = Clouds { thread: None, tasks: BTreeMap::new(), host: Arc::default(), inputs };
         clouds.reconfigure(config);
         clouds
     }
 
     /// Starts and ends tasks. Those of unchanged VIPs keep their credentials and connections.
-    pub fn reconfigure(&mut self, config: &Config) {
+    pub(crate) fn reconfigure(&mut self, config: &Config) {
         let mut old = std::mem::take(&mut self.tasks);
         for vip in &config.vips {
             let Some(cloud) = vip.announce.cloud() else { continue };
@@ -117,7 +117,7 @@ impl Clouds {
     }
 
     /// Begins a call, or changes its end. Does not wait.
-    pub fn call(&self, vip: VipId, call: Call) {
+    pub(crate) fn call(&self, vip: VipId, call: Call) {
         if let Some((_, sender)) = self.tasks.get(&vip) {
             sender.send_replace(Some(call));
         }

@@ -52,7 +52,7 @@ fn json(response: &Response) -> Result<Value> {
 }
 
 impl Oracle {
-    pub async fn open(ip: IpAddr, host: Arc<Host>) -> Result<Oracle> {
+    pub(crate) async fn open(ip: IpAddr, host: Arc<Host>) -> Result<Oracle> {
         if ip.is_ipv6() {
             return Err(format!("only IPv4 addresses can be moved; remove {ip} from the VIP").into());
         }

@@ -34,7 +34,7 @@ impl<T> Default for Recent<T> {
 
 impl<T: Clone> Recent<T> {
     /// Runs `request`, unless one with the same key is under way or has just succeeded.
-    pub async fn get(&self, key: &str, request: impl Future<Output = Result<T>>) -> Result<T> {
+    pub(crate) async fn get(&self, key: &str, request: impl Future<Output = Result<T>>) -> Result<T> {
         let (asked, changed_at) = (clock::now(), *locked(&self.changed_at));
         let counts = |answer: &Answer<T>| match answer.result {
             Ok(_) => asked.since(answer.began) <= MAX_AGE && answer.began >= changed_at,
@@ -59,7 +59,7 @@ impl<T: Clone> Recent<T> {
     }
 
     /// Called when this node has changed something.
-    pub fn forget(&self) {
+    pub(crate) fn forget(&self) {
         *locked(&self.changed_at) = clock::now();
     }
 }

@@ -52,12 +52,12 @@ pub(super) fn cause(status: u16, body: &str) -> Cause {
 }
 
 impl Response {
-    pub fn header(&self, name: &str) -> Option<&str> {
+    pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 
     /// The error of a response that is not successful.
-    pub fn error(&self, text: String) -> Error {
+    pub(crate) fn error(&self, text: String) -> Error {
         // RFC 9110, 10.2.3
         let wait = |value: &str| match value.parse() {
             Ok(seconds) => Some(Duration::from_secs(seconds)),
@@ -78,7 +78,7 @@ impl Response {
     }
 
     /// Fails like [`Response::json`], unless the API has only refused the content or the time of the request.
-    pub fn check_access(&self, needs: &str) -> Result<()> {
+    pub(crate) fn check_access(&self, needs: &str) -> Result<()> {
         let is_unanswered = |error: &Error| matches!(error.cause, Cause::Throttled | Cause::Unavailable);
         match self.json(needs) {
             Err(error) if self.is_denied() || (!self.status.is_success() && is_unanswered(&error)) => {
@@ -89,7 +89,7 @@ impl Response {
     }
 
     /// The JSON of a successful response. `needs`: what an operator must provide if access was denied.
-    pub fn json(&self, needs: &str) -> Result<Value> {
+    pub(crate) fn json(&self, needs: &str) -> Result<Value> {
         let json = parse(&self.text);
         if self.status.is_success() {
             return json;

@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One step of a trial.
 #[derive(Debug)]
-pub struct Step {
+pub(crate) struct Step {
     pub name: &'static str,
     pub took: Duration,
     /// What it has found, or what has failed.
@@ -27,7 +27,7 @@ pub struct Step {
 
 /// Tries each address that a cloud moves, and passes its steps to `report`, with the VIP's name. `environment`: the
 /// daemon's variables, if they are known.
-pub async fn trial(
+pub(crate) async fn trial(
     config: &Config,
     environment: Option<BTreeMap<String, String>>,
     mut report: impl FnMut(&str, Cloud, IpAddr, Vec<Step>),

@@ -109,7 +109,7 @@ impl Outbox for Transport {
 }
 
 /// Called with each new record of another member. It must not block.
-pub type Report = Arc<dyn Fn(MemberRecord) + Send + Sync>;
+pub(crate) type Report = Arc<dyn Fn(MemberRecord) + Send + Sync>;
 /// Received messages: the sender according to its key, its address, and the message.
 pub type Inbox = mpsc::Receiver<(NodeId, SocketAddr, Vec<u8>)>;
 
@@ -188,7 +188,7 @@ impl Gossip {
     }
 
     /// Signs and sends this node's record again, because it has a new key.
-    pub fn publish_again(&self) {
+    pub(crate) fn publish_again(&self) {
         self.records.send_modify(|_| ());
     }
 

@@ -99,7 +99,7 @@ impl ListCache {
     }
 
     /// Forgets the lists of these nodes.
-    pub fn forget(&mut self, nodes: &[NodeId]) {
+    pub(crate) fn forget(&mut self, nodes: &[NodeId]) {
         nodes.iter().for_each(|node| drop(self.peers.remove(node)));
     }
 }

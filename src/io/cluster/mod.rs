@@ -5,6 +5,6 @@ pub mod identity;
 pub mod join;
 pub mod list_cache;
 pub mod quic;
-pub mod saved_state;
+pub(crate) mod saved_state;
 pub mod state;
-pub mod unreadable;
+pub(crate) mod unreadable;

@@ -26,7 +26,7 @@ struct File<T> {
 
 /// The path of the file for a daemon with this control socket.
 #[must_use]
-pub fn path_for(socket: &Path) -> PathBuf {
+pub(crate) fn path_for(socket: &Path) -> PathBuf {
     socket.with_extension("memory")
 }
 
@@ -34,7 +34,7 @@ pub fn path_for(socket: &Path) -> PathBuf {
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn load(path: &Path) -> Result<Option<SavedState>, StateError> {
+pub(crate) fn load(path: &Path) -> Result<Option<SavedState>, StateError> {
     load_of_this_boot(path)
 }
 
@@ -48,7 +48,7 @@ pub(in crate::io) fn load_of_this_boot<T: DeserializeOwned>(path: &Path) -> Resu
 }
 
 /// Replaces the file. It is not synced, because it is useless after a loss of power.
-pub fn store(path: &Path, state: &SavedState) -> io::Result<()> {
+pub(crate) fn store(path: &Path, state: &SavedState) -> io::Result<()> {
     store_for_this_boot(path, state)
 }
 

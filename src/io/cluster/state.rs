@@ -29,22 +29,22 @@
 //! The last release must be able to read these files after a rollback. `cluster.json` and `settings.json` name their level.
 //! The other files may only get fields whose loss does no harm.
 
-pub mod address;
+pub(crate) mod address;
 pub mod applied;
 mod ca_files;
-pub mod copies;
-pub mod finished;
+pub(crate) mod copies;
+pub(crate) mod finished;
 mod format;
 pub(crate) mod inherited;
-pub mod migration;
-pub mod moves;
-pub mod rejoined;
-pub mod removals;
-pub mod side_files;
-pub mod tokens;
+pub(crate) mod migration;
+pub(crate) mod moves;
+pub(crate) mod rejoined;
+pub(crate) mod removals;
+pub(crate) mod side_files;
+pub(crate) mod tokens;
 
 pub(crate) use format::load;
-pub use format::set_aside;
+pub(crate) use format::set_aside;
 
 use super::identity::store::{StateDir, read_private};
 use super::identity::{JOIN_FILE as JOIN_IDENTITY, NEXT_FILE as NEXT_IDENTITY, StoreError};
@@ -72,7 +72,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Ending of a file that was set aside because it cannot be read.
-pub const UNREADABLE: &str = "unreadable";
+pub(crate) const UNREADABLE: &str = "unreadable";
 const CLUSTER: &str = "cluster.json";
 const SETTINGS: &str = "settings.json";
 const APPLIED: &str = "applied.json";
@@ -173,28 +173,28 @@ fn exists(dir: &Path, name: &str) -> bool {
 
 /// Returns true if the directory has no file of a node: it has neither created nor joined a cluster.
 #[must_use]
-pub fn is_unused(dir: &Path) -> bool {
+pub(crate) fn is_unused(dir: &Path) -> bool {
     [IDENTITY, CLUSTER, LEFT].iter().all(|name| !exists(dir, name))
 }
 
 /// Fails if this node has left its cluster or was stopped while leaving: it has promised never to vote again (S7).
-pub fn refuse_left(dir: &Path) -> Result<(), StateError> {
+pub(crate) fn refuse_left(dir: &Path) -> Result<(), StateError> {
     if exists(dir, LEFT) { Err(StateError::Left(dir.join(LEFT))) } else { Ok(()) }
 }
 
 /// Records that this node is leaving its cluster, so that it cannot start again.
-pub fn mark_left(dir: &Path) -> Result<(), StateError> {
+pub(crate) fn mark_left(dir: &Path) -> Result<(), StateError> {
     Ok(StateDir::lock(dir)?.replace(LEFT, b"this node has left its cluster\n")?)
 }
 
 /// Whether an operator has put this node in standby.
 #[must_use]
-pub fn stands_by(dir: &Path) -> bool {
+pub(crate) fn stands_by(dir: &Path) -> bool {
     exists(dir, STANDBY)
 }
 
 /// Stores whether this node is in standby.
-pub fn store_standby(dir: &Path, on: bool) -> Result<(), StateError> {
+pub(crate) fn store_standby(dir: &Path, on: bool) -> Result<(), StateError> {
     let state = StateDir::lock(dir)?;
     if on {
         state.replace(STANDBY, b"to end standby: haclusterd unstandby\n")?;
@@ -205,7 +205,7 @@ pub fn store_standby(dir: &Path, on: bool) -> Result<(), StateError> {
 }
 
 /// Deletes the node's identity and all that it has stored about the cluster, so that it can join again.
-pub fn retire(dir: &Path) -> Result<(), StateError> {
+pub(crate) fn retire(dir: &Path) -> Result<(), StateError> {
     let state = StateDir::lock(dir)?;
     // `left` is deleted last: if the daemon crashes before, the node still refuses to start.
     for name in files_of_member() {
@@ -244,7 +244,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
 
 /// The paths of all files that a node has written to the directory, the identity first.
 #[must_use]
-pub fn files(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn files(dir: &Path) -> Vec<PathBuf> {
     let names = files_of_member().chain([HOOKS, FINISHED, events::CURRENT_FILE, events::OLDER_FILE]);
     names.filter(|name| exists(dir, name)).map(|name| dir.join(name)).collect()
 }
@@ -259,7 +259,7 @@ pub struct StoredCluster {
 impl StoredCluster {
     /// A document on whose successor this node has not voted yet.
     #[must_use]
-    pub fn new(newest: ProvenDocument, state_id: u64) -> StoredCluster {
+    pub(crate) fn new(newest: ProvenDocument, state_id: u64) -> StoredCluster {
         StoredCluster { newest, votes: Votes { state_id, promised: Default::default(), accepted: None } }
     }
 }
@@ -284,7 +284,7 @@ pub fn load_cluster(dir: &Path) -> Result<StoredCluster, StateError> {
 }
 
 /// Stores the cluster document in a state directory that the caller has locked.
-pub fn keep_cluster(state: &StateDir, cluster: &StoredCluster) -> Result<(), StateError> {
+pub(crate) fn keep_cluster(state: &StateDir, cluster: &StoredCluster) -> Result<(), StateError> {
     let accepted = cluster.votes.accepted.iter().map(|(_, document)| document);
     let need = accepted.chain([&cluster.newest.document]).map(level::of_document).max();
     Ok(state.replace(CLUSTER, &format::encode(cluster, &need.unwrap_or_default()))?)
@@ -297,7 +297,7 @@ pub fn update_cluster(dir: &Path, cluster: &StoredCluster) -> Result<(), StateEr
 
 /// Returns the cluster settings that this node uses. `None`: there are none, so the node uses only its own file.
 #[must_use]
-pub fn load_settings(dir: &Path) -> Option<Settings> {
+pub(crate) fn load_settings(dir: &Path) -> Option<Settings> {
     let is_replaced = matches!(Migration::find(dir), Ok(Some(Migration { draft: Some(_), .. })));
     let last_used = if is_replaced {
         None
@@ -310,84 +310,84 @@ pub fn load_settings(dir: &Path) -> Option<Settings> {
 }
 
 /// Stores the cluster settings that this node uses from now on.
-pub fn store_settings(dir: &Path, settings: &Settings) -> Result<(), StateError> {
+pub(crate) fn store_settings(dir: &Path, settings: &Settings) -> Result<(), StateError> {
     let bytes = format::encode(settings, &level::of_settings(&settings.text));
     side_files::replace(&StateDir::lock(dir)?, migration::settings_file(dir), &bytes)
 }
 
 /// Returns the last versions of the cluster settings, each with the version of the cluster document in which this node first saw it.
 #[must_use]
-pub fn load_history(dir: &Path) -> History {
+pub(crate) fn load_history(dir: &Path) -> History {
     format::load(&dir.join(HISTORY)).ok().flatten().unwrap_or_default()
 }
 
 /// Stores what [`load_history`] returns.
-pub fn store_history(dir: &Path, history: &[(Stamp, SettingsVersion)]) -> Result<(), StateError> {
+pub(crate) fn store_history(dir: &Path, history: &[(Stamp, SettingsVersion)]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, HISTORY, &json(&history))
 }
 
 /// Returns the digest of the last cluster settings that a command on this node has left as they were.
 #[must_use]
-pub fn load_unchanged(dir: &Path) -> Option<u64> {
+pub(crate) fn load_unchanged(dir: &Path) -> Option<u64> {
     read_number(&dir.join(UNCHANGED)).ok()
 }
 
 /// Stores what [`load_unchanged`] returns.
-pub fn store_unchanged(dir: &Path, digest: u64) -> Result<(), StateError> {
+pub(crate) fn store_unchanged(dir: &Path, digest: u64) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, UNCHANGED, format!("{digest}\n").as_bytes())
 }
 
 /// Returns the history of owners, or an empty list if the file is missing or damaged.
 #[must_use]
-pub fn load_owners(dir: &Path) -> Vec<OwnerChange> {
+pub(crate) fn load_owners(dir: &Path) -> Vec<OwnerChange> {
     format::load(&dir.join(OWNERS)).ok().flatten().unwrap_or_default()
 }
 
 /// Stores what [`load_owners`] returns.
-pub fn store_owners(dir: &Path, changes: &[OwnerChange]) -> Result<(), StateError> {
+pub(crate) fn store_owners(dir: &Path, changes: &[OwnerChange]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, OWNERS, &json(&changes))
 }
 
 #[must_use]
-pub fn load_outages(dir: &Path) -> Vec<Note> {
+pub(crate) fn load_outages(dir: &Path) -> Vec<Note> {
     format::load(&dir.join(OUTAGES)).ok().flatten().unwrap_or_default()
 }
 
 /// # Errors
 /// If the file cannot be written.
-pub fn store_outages(dir: &Path, notes: &[Note]) -> Result<(), StateError> {
+pub(crate) fn store_outages(dir: &Path, notes: &[Note]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, OUTAGES, &json(&notes))
 }
 
 /// Returns the last alert of each receiver, or nothing if the file is missing or damaged.
 #[must_use]
-pub fn load_alerts(dir: &Path) -> Alerts {
+pub(crate) fn load_alerts(dir: &Path) -> Alerts {
     format::load(&dir.join(ALERTS)).ok().flatten().unwrap_or_default()
 }
 
 /// Stores what [`load_alerts`] returns.
-pub fn store_alerts(dir: &Path, alerts: &Alerts) -> Result<(), StateError> {
+pub(crate) fn store_alerts(dir: &Path, alerts: &Alerts) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, ALERTS, &json(alerts))
 }
 
 /// Returns the last known addresses of the members, or an empty list if the file is missing or damaged.
 #[must_use]
-pub fn load_peers(dir: &Path) -> Peers {
+pub(crate) fn load_peers(dir: &Path) -> Peers {
     format::load(&dir.join(PEERS)).ok().flatten().unwrap_or_default()
 }
 
 /// Stores the members' addresses.
-pub fn store_peers(dir: &Path, peers: &[(NodeId, SocketAddr)]) -> Result<(), StateError> {
+pub(crate) fn store_peers(dir: &Path, peers: &[(NodeId, SocketAddr)]) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, PEERS, &json(&peers))
 }
 
 /// The host that may create this one's cluster.
-pub fn load_promise(dir: &Path) -> Result<Option<SocketAddr>, StateError> {
+pub(crate) fn load_promise(dir: &Path) -> Result<Option<SocketAddr>, StateError> {
     Ok(format::load(&dir.join(PROMISE))?.flatten())
 }
 
 /// Stores what [`load_promise`] returns.
-pub fn store_promise(dir: &Path, creator: Option<SocketAddr>) -> Result<(), StateError> {
+pub(crate) fn store_promise(dir: &Path, creator: Option<SocketAddr>) -> Result<(), StateError> {
     Ok(StateDir::lock(dir)?.replace(PROMISE, &json(&creator))?)
 }
 
@@ -399,13 +399,13 @@ fn read_number(path: &Path) -> Result<u64, StateError> {
 
 /// The number of this node's last start, as far as it remembers. 0: it remembers none.
 #[must_use]
-pub fn last_generation(dir: &Path) -> u64 {
+pub(crate) fn last_generation(dir: &Path) -> u64 {
     read_number(&dir.join(GENERATION)).unwrap_or(0)
 }
 
 /// Returns a number for this start that is greater than that of any earlier start, even if the clock was set back. Other nodes
 /// ignore records with a smaller number, because they are outdated. `wall`: seconds since 1970.
-pub fn next_generation(dir: &Path, wall: u64) -> Result<u64, StateError> {
+pub(crate) fn next_generation(dir: &Path, wall: u64) -> Result<u64, StateError> {
     let state = StateDir::lock(dir)?;
     let next = wall.max(last_generation(dir).saturating_add(1));
     let (text, path) = (format!("{GENERATION_PREFIX}{next}\n"), dir.join(GENERATION));
@@ -436,13 +436,13 @@ fn read_term(dir: &Path) -> Result<Option<StoredTerm>, StateError> {
 
 /// What [`store_term`] has stored. `None`: nothing, or it cannot be read.
 #[must_use]
-pub fn load_term(dir: &Path) -> Option<StoredTerm> {
+pub(crate) fn load_term(dir: &Path) -> Option<StoredTerm> {
     read_term(dir).ok().flatten()
 }
 
 /// Stores the term at which the next start begins. Also stores the number of this start, if
 /// that has failed before.
-pub fn store_term(dir: &Path, term: StoredTerm) -> Result<(), StateError> {
+pub(crate) fn store_term(dir: &Path, term: StoredTerm) -> Result<(), StateError> {
     let Some(state) = lock_unless_retired(dir)? else { return Ok(()) };
     let StoredTerm { ceiling, generation } = term;
     if last_generation(dir) < generation {
@@ -467,13 +467,13 @@ fn read_lease(dir: &Path) -> Result<Duration, StateError> {
 
 /// The longest lease that this node may have granted before this start. If the file cannot be read, any lease is possible.
 #[must_use]
-pub fn earlier_lease(dir: &Path) -> Duration {
+pub(crate) fn earlier_lease(dir: &Path) -> Duration {
     read_lease(dir).unwrap_or(MAX_LEASE)
 }
 
 /// Returns [`earlier_lease`]. Stores `lease`, the one of this start, if it is longer, so that the next start knows the longest
 /// one even if this start fails.
-pub fn begin_lease(dir: &Path, lease: Duration) -> Result<Duration, StateError> {
+pub(crate) fn begin_lease(dir: &Path, lease: Duration) -> Result<Duration, StateError> {
     let earlier = earlier_lease(dir);
     // Most restarts do not change the lease, and must also work if the disk is full.
     if earlier < lease {
@@ -483,7 +483,7 @@ pub fn begin_lease(dir: &Path, lease: Duration) -> Result<Duration, StateError> 
 }
 
 /// Stores a shorter lease. Call this when all longer grants have ended.
-pub fn store_lease(dir: &Path, lease: Duration) -> Result<(), StateError> {
+pub(crate) fn store_lease(dir: &Path, lease: Duration) -> Result<(), StateError> {
     side_files::replace(&StateDir::lock(dir)?, LEASE, format!("{}\n", lease.as_micros()).as_bytes())
 }
 

@@ -11,7 +11,7 @@ const MESSAGE_TIME: Duration = Duration::from_secs(30);
 
 /// What cannot be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub(crate) enum Part {
     Messages,
     Record,
 }
@@ -22,18 +22,18 @@ pub struct Unreadable(Mutex<BTreeMap<(NodeId, Part), Instant>>);
 
 impl Unreadable {
     /// Notes that the node itself has sent something that cannot be read. What it only relays proves nothing about the author.
-    pub fn note(&self, node: NodeId, part: Part) {
+    pub(crate) fn note(&self, node: NodeId, part: Part) {
         locked(&self.0).insert((node, part), Instant::now());
     }
 
     /// Notes that a new record of the node was read, for example after it was restarted with another release.
-    pub fn record_arrived(&self, node: NodeId) {
+    pub(crate) fn record_arrived(&self, node: NodeId) {
         locked(&self.0).retain(|(other, _), _| *other != node);
     }
 
     /// What this node cannot read of that one. `None`: it reads everything.
     #[must_use]
-    pub fn of(&self, node: NodeId) -> Option<Part> {
+    pub(crate) fn of(&self, node: NodeId) -> Option<Part> {
         let noted = locked(&self.0);
         if noted.get(&(node, Part::Messages)).is_some_and(|at| at.elapsed() < MESSAGE_TIME) {
             return Some(Part::Messages);

@@ -63,7 +63,7 @@ const UDP: u8 = 17;
 
 /// A kind of packet with an address that may be fenced.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub(crate) enum Kind {
     In(Family),
     Out(Family),
     /// Only outgoing ones.
@@ -71,7 +71,7 @@ pub enum Kind {
 }
 
 /// Fills a chain that sees all packets of these kinds.
-pub fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
+pub(crate) fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
     for &kind in kinds {
         if let Some(flags_chain) = kind.flags_chain() {
             kind.add_rule(batch, chain, |list| {
@@ -95,7 +95,7 @@ pub fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
 }
 
 impl Kind {
-    pub fn family(self) -> Family {
+    pub(crate) fn family(self) -> Family {
         match self {
             Kind::In(family) | Kind::Out(family) => family,
             Kind::Arp => Family::V4,
@@ -107,7 +107,7 @@ impl Kind {
     }
 
     /// The chain that decides about packets of guarded addresses.
-    pub fn decision_chain(self) -> &'static str {
+    pub(crate) fn decision_chain(self) -> &'static str {
         match self {
             Kind::In(Family::V4) => "to4",
             Kind::In(Family::V6) => "to6",
@@ -118,7 +118,7 @@ impl Kind {
     }
 
     /// The chain for incoming SYNs, or for the resets of unknown connections.
-    pub fn flags_chain(self) -> Option<&'static str> {
+    pub(crate) fn flags_chain(self) -> Option<&'static str> {
         match self {
             Kind::In(Family::V4) => Some("flags-in4"),
             Kind::In(Family::V6) => Some("flags-in6"),
@@ -218,7 +218,7 @@ impl Kind {
 
     /// Fills the chain that [`Kind::flags_chain`] names. `require_own_packet` must match the outgoing packets of this
     /// host, but not those that it forwards.
-    pub fn fill_flags_chain(
+    pub(crate) fn fill_flags_chain(
         self,
         batch: &mut Batch,
         chain: &str,
@@ -238,7 +238,7 @@ impl Kind {
 
     /// Adds the rules of the decision chain that let addresses with an entry pass until it ends. For ARP, that
     /// completes the chain. Other kinds must also get [`Kind::drop_rest`].
-    pub fn fill_decision_chain(self, batch: &mut Batch, features: Features, balanced: &Ports) {
+    pub(crate) fn fill_decision_chain(self, batch: &mut Batch, features: Features, balanced: &Ports) {
         let chain = self.decision_chain();
         self.add_rule(batch, chain, |list| {
             rules::require_running(list, LEASED);
@@ -268,7 +268,7 @@ impl Kind {
     }
 
     /// Lets the decision chain drop ICMP packets of this type, also if the address is not on this host.
-    pub fn drop_icmp(self, batch: &mut Batch, icmp_type: u8) {
+    pub(crate) fn drop_icmp(self, batch: &mut Batch, icmp_type: u8) {
         self.add_rule(batch, self.decision_chain(), |list| {
             self.require_icmp(list, icmp_type);
             drop_packet(list);
@@ -280,7 +280,7 @@ impl Kind {
     /// only guarded while this host has it.
     ///
     /// `on_interface`: also use [`rules::require_local_on_interface`].
-    pub fn drop_rest(self, batch: &mut Batch, features: Features, on_interface: bool) {
+    pub(crate) fn drop_rest(self, batch: &mut Batch, features: Features, on_interface: bool) {
         let chain = self.decision_chain();
         if !features.match_local {
             return self.add_rule(batch, chain, drop_packet);

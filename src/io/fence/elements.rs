@@ -11,9 +11,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
-pub const NFT_MSG_NEWSETELEM: u8 = 12;
+pub(crate) const NFT_MSG_NEWSETELEM: u8 = 12;
 const NFT_MSG_GETSETELEM: u8 = 13;
-pub const NFT_MSG_DELSETELEM: u8 = 14;
+pub(crate) const NFT_MSG_DELSETELEM: u8 = 14;
 
 const NFTA_SET_ELEM_LIST_TABLE: u16 = 1;
 const NFTA_SET_ELEM_LIST_SET: u16 = 2;
@@ -28,12 +28,12 @@ const MAX_ADDRESSES_PER_MESSAGE: usize = 1024;
 
 /// Adds addresses to a set whose elements time out, each with the time after which it leaves the set. That does not change the timeout of
 /// an existing element before Linux 6.12, so [`remove`] it first. Packets only see the result of the whole transaction.
-pub fn add_for(batch: &mut Batch, set: Set, addrs: &[(IpAddr, Duration)]) {
+pub(crate) fn add_for(batch: &mut Batch, set: Set, addrs: &[(IpAddr, Duration)]) {
     add_messages(batch, NFT_MSG_NEWSETELEM, set, addrs.iter().map(|(addr, timeout)| (*addr, Some(*timeout))));
 }
 
 /// Like [`add_for`], for a set of another table. `set`: names of the table and of the set.
-pub fn add_to_table(batch: &mut Batch, set: (&str, &str), addrs: &[(IpAddr, Duration)]) {
+pub(crate) fn add_to_table(batch: &mut Batch, set: (&str, &str), addrs: &[(IpAddr, Duration)]) {
     for part in addrs.chunks(MAX_ADDRESSES_PER_MESSAGE) {
         add_message(batch, NFT_MSG_NEWSETELEM, set, |list| {
             part.iter().for_each(|(addr, timeout)| add_element(list, &address_bytes(*addr), Some(*timeout)));
@@ -42,12 +42,12 @@ pub fn add_to_table(batch: &mut Batch, set: (&str, &str), addrs: &[(IpAddr, Dura
 }
 
 /// Adds addresses to a set, without a timeout.
-pub fn add(batch: &mut Batch, set: Set, addrs: &[IpAddr]) {
+pub(crate) fn add(batch: &mut Batch, set: Set, addrs: &[IpAddr]) {
     add_messages(batch, NFT_MSG_NEWSETELEM, set, addrs.iter().map(|addr| (*addr, None)));
 }
 
 /// Removes addresses from a set. An element that does not exist cannot be removed, so each is added first.
-pub fn remove(batch: &mut Batch, set: Set, addrs: &[IpAddr]) {
+pub(crate) fn remove(batch: &mut Batch, set: Set, addrs: &[IpAddr]) {
     add(batch, set, addrs);
     add_messages(batch, NFT_MSG_DELSETELEM, set, addrs.iter().map(|addr| (*addr, None)));
 }
@@ -73,7 +73,7 @@ fn add_messages(
 
 /// An element of [`Family::home_set`].
 #[derive(Debug)]
-pub struct Home {
+pub(crate) struct Home {
     pub addr: IpAddr,
     /// The name of the address's interface.
     pub device: String,
@@ -87,12 +87,12 @@ impl Home {
 }
 
 /// Like [`add_for`], for [`Family::home_set`].
-pub fn add_homes(batch: &mut Batch, homes: &[Home]) {
+pub(crate) fn add_homes(batch: &mut Batch, homes: &[Home]) {
     add_home_messages(batch, NFT_MSG_NEWSETELEM, homes, |home| Some(home.timeout));
 }
 
 /// Like [`remove`], for [`Family::home_set`].
-pub fn remove_homes(batch: &mut Batch, homes: &[Home]) {
+pub(crate) fn remove_homes(batch: &mut Batch, homes: &[Home]) {
     add_home_messages(batch, NFT_MSG_NEWSETELEM, homes, |_| None);
     add_home_messages(batch, NFT_MSG_DELSETELEM, homes, |_| None);
 }
@@ -120,7 +120,12 @@ fn add_home_messages(batch: &mut Batch, kind: u8, homes: &[Home], timeout: fn(&H
 ///
 /// `longest`: the longest time to which a rule may restart it. That becomes the element's timeout, because the kernel
 /// refuses a saved ruleset in which an element has more time left than its timeout.
-pub fn set_timer(batch: &mut Batch, timer: (&str, &str), remaining: Option<Duration>, longest: Duration) {
+pub(crate) fn set_timer(
+    batch: &mut Batch,
+    timer: (&str, &str),
+    remaining: Option<Duration>,
+    longest: Duration,
+) {
     add_message(batch, NFT_MSG_NEWSETELEM, timer, |list| add_element(list, &TIMER_KEY, None));
     add_message(batch, NFT_MSG_DELSETELEM, timer, |list| add_element(list, &TIMER_KEY, None));
     let Some(remaining) = remaining else { return };
@@ -135,7 +140,7 @@ pub fn set_timer(batch: &mut Batch, timer: (&str, &str), remaining: Option<Durat
 
 /// Adds an element with a remaining time, but without a timeout. A kernel that knows this attribute refuses that if the
 /// set's elements cannot time out.
-pub fn add_with_only_expiration(batch: &mut Batch, set: (&str, &str), key: &[u8]) {
+pub(crate) fn add_with_only_expiration(batch: &mut Batch, set: (&str, &str), key: &[u8]) {
     add_message(batch, NFT_MSG_NEWSETELEM, set, |list| {
         list.nest(NFTA_LIST_ELEM, |element| {
             element.long(NFTA_SET_ELEM_EXPIRATION, 1000);
@@ -145,17 +150,17 @@ pub fn add_with_only_expiration(batch: &mut Batch, set: (&str, &str), key: &[u8]
 }
 
 /// The time that a timer of the fence has left. `None`: it does not run, or cannot be read.
-pub fn time_left(socket: &mut Socket, family: TableFamily, timer: &str) -> Option<Duration> {
+pub(crate) fn time_left(socket: &mut Socket, family: TableFamily, timer: &str) -> Option<Duration> {
     time_of_timer(&elements(socket, family, timer).ok()??)
 }
 
 /// The time that a timer with these elements has left. `None`: it does not run.
-pub fn time_of_timer(elements: &Elements) -> Option<Duration> {
+pub(crate) fn time_of_timer(elements: &Elements) -> Option<Duration> {
     elements.iter().find(|(key, _)| *key == TIMER_KEY)?.1
 }
 
 /// Replaces the elements of [`table::OUTER`]. `devices`: index and name of each interface.
-pub fn set_outer(batch: &mut Batch, devices: &BTreeMap<u32, String>) {
+pub(crate) fn set_outer(batch: &mut Batch, devices: &BTreeMap<u32, String>) {
     batch.in_each_table(|batch| {
         batch.add(NFT_MSG_DELSETELEM, 0, "empty an nftables set", |message| {
             message.text(NFTA_SET_ELEM_LIST_TABLE, NAME).text(NFTA_SET_ELEM_LIST_SET, table::OUTER);
@@ -181,7 +186,7 @@ fn millis(timeout: Duration) -> u64 {
 }
 
 /// Adds a message that adds elements to a set or removes them. `set`: names of the table and of the set.
-pub fn add_message(batch: &mut Batch, kind: u8, set: (&str, &str), fill: impl FnOnce(&mut Bytes)) {
+pub(crate) fn add_message(batch: &mut Batch, kind: u8, set: (&str, &str), fill: impl FnOnce(&mut Bytes)) {
     let (flags, step) = match kind {
         NFT_MSG_NEWSETELEM => (NLM_F_CREATE, "add an address to an nftables set"),
         _ => (0, "remove an address from an nftables set"),
@@ -194,7 +199,7 @@ pub fn add_message(batch: &mut Batch, kind: u8, set: (&str, &str), fill: impl Fn
     });
 }
 
-pub fn add_element(list: &mut Bytes, key: &[u8], timeout: Option<Duration>) {
+pub(crate) fn add_element(list: &mut Bytes, key: &[u8], timeout: Option<Duration>) {
     list.nest(NFTA_LIST_ELEM, |element| {
         if let Some(timeout) = timeout {
             element.long(NFTA_SET_ELEM_TIMEOUT, millis(timeout));
@@ -204,7 +209,7 @@ pub fn add_element(list: &mut Bytes, key: &[u8], timeout: Option<Duration>) {
 }
 
 /// Adds an element of a map.
-pub fn add_pair(list: &mut Bytes, key: &[u8], value: &[u8]) {
+pub(crate) fn add_pair(list: &mut Bytes, key: &[u8], value: &[u8]) {
     list.nest(NFTA_LIST_ELEM, |element| {
         add_value(element, NFTA_SET_ELEM_KEY, key);
         add_value(element, NFTA_SET_ELEM_DATA, value);
@@ -215,7 +220,11 @@ pub fn add_pair(list: &mut Bytes, key: &[u8], value: &[u8]) {
 type Elements = Vec<(Vec<u8>, Option<Duration>)>;
 
 /// Reads a set of the fence. `None`: it changed meanwhile.
-pub fn elements(socket: &mut Socket, family: TableFamily, set: &str) -> Result<Option<Elements>, Refusal> {
+pub(crate) fn elements(
+    socket: &mut Socket,
+    family: TableFamily,
+    set: &str,
+) -> Result<Option<Elements>, Refusal> {
     let parts = table::list(socket, family, NFT_MSG_GETSETELEM, |question| {
         question.text(NFTA_SET_ELEM_LIST_SET, set);
     })?;

@@ -10,7 +10,7 @@ use super::{FenceError, rules};
 use std::net::IpAddr;
 
 /// The features that the fence does not need for its start.
-pub struct Extras {
+pub(crate) struct Extras {
     /// The best layout for this kernel, with all its features.
     pub features: Features,
     /// The kernel can send packets to a previous owner.
@@ -23,7 +23,7 @@ impl Extras {
     /// Tests the kernel. That is slow, because it loads modules and refuses transactions, so no renewal or takeover may
     /// wait for this.
     /// `first`: the result of [`layout::first`].
-    pub fn test(socket: &mut Socket, first: Features) -> Extras {
+    pub(crate) fn test(socket: &mut Socket, first: Features) -> Extras {
         let features = layout::best(socket, first);
         let forward = |list: &mut Bytes, family: Family| {
             rules::load_value(list, &[0; 16][..family.length() as usize]);
@@ -41,7 +41,7 @@ impl Extras {
     }
 
     /// A warning for each feature that is missing.
-    pub fn lacks(&self) -> Vec<String> {
+    pub(crate) fn lacks(&self) -> Vec<String> {
         let Features { layout, match_local, change_packets } = self.features;
         let (fib, forwarding) = layout.tables().kernel_options();
         let all = [

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 /// See [`Fence::left_open`](super::Fence::left_open). Returns no address if the sets keep changing.
-pub fn read(socket: &mut Socket) -> Result<Vec<(IpAddr, Instant)>, FenceError> {
+pub(crate) fn read(socket: &mut Socket) -> Result<Vec<(IpAddr, Instant)>, FenceError> {
     for _ in 0..MAX_ATTEMPTS {
         let now = clock::now();
         if let Some(addresses) = open_addresses(socket)? {

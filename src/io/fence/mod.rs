@@ -44,7 +44,8 @@ mod writer;
 
 pub use error::FenceError;
 pub use extras::missing_features;
-pub use layout::{Layout, accepts_missing_interfaces};
+pub use layout::Layout;
+pub(crate) use layout::accepts_missing_interfaces;
 
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
@@ -68,7 +69,7 @@ use writer::Writer;
 /// lifetime is some seconds. Afterwards, an operator can add the address by hand and use it.
 const GUARD_TTL: Duration = Duration::from_secs(30);
 /// The lifetime of an IPv6 address whose prefix is advertised. radvd and dnsmasq pass it on, up to their default of a day.
-pub const LONG_LIFETIME: Duration = Duration::from_secs(2 * 86_400);
+pub(crate) const LONG_LIFETIME: Duration = Duration::from_secs(2 * 86_400);
 /// How long an address takes no new connections before it is removed, at most. The engine removes it much earlier. If
 /// it does not remove it at all, the address works normally again after this time.
 const QUIET_TTL: Duration = Duration::from_millis(100);
@@ -223,7 +224,7 @@ impl Fence {
 
     /// Lets the fence also cover these interfaces, because packets for a VIP can arrive there as well. It no longer covers
     /// the others: one that has become a bridge's port passes the packets of other hosts.
-    pub fn set_extra_interfaces(&mut self, interfaces: BTreeSet<u32>) -> Result<(), FenceError> {
+    pub(crate) fn set_extra_interfaces(&mut self, interfaces: BTreeSet<u32>) -> Result<(), FenceError> {
         self.wanted.extra_interfaces = interfaces;
         self.writer.update_interfaces(&mut self.wanted)
     }
@@ -263,7 +264,7 @@ impl Fence {
     }
 
     /// Also sends the packets of each address to a previous owner, until the given time: see `packet_copies`.
-    pub fn copy_packets(&mut self, pairs: &[(IpAddr, (IpAddr, Instant))]) -> Result<(), FenceError> {
+    pub(crate) fn copy_packets(&mut self, pairs: &[(IpAddr, (IpAddr, Instant))]) -> Result<(), FenceError> {
         let copies = self.copier.record(pairs, clock::now());
         let addrs: Vec<_> = pairs.iter().map(|(addr, _)| *addr).collect();
         Ok(self.writer.commit(|batch| self.copier.replace_tables(batch, &addrs, &copies))?)
@@ -311,7 +312,7 @@ impl Fence {
 
     /// Keeps this host from resetting unknown connections of these addresses, for at least `AWAIT_TTL`. A previous owner may
     /// still serve them.
-    pub fn expect_connections(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
+    pub(crate) fn expect_connections(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let end = clock::now() + AWAIT_TTL;
         let ends: Vec<_> =
             addrs.iter().map(|addr| (*addr, end.max(self.wanted.awaited_until(addr)))).collect();
@@ -319,7 +320,7 @@ impl Fence {
     }
 
     /// Like [`Fence::expect_connections`], but each address has its own end, which replaces an earlier one.
-    pub fn hold_resets(&mut self, ends: &[(IpAddr, Instant)]) -> Result<(), FenceError> {
+    pub(crate) fn hold_resets(&mut self, ends: &[(IpAddr, Instant)]) -> Result<(), FenceError> {
         let (ends, now) = (BTreeMap::from_iter(ends.iter().copied()), clock::now());
         let listed = self.wanted.await_lists(&ends, now);
         let awaited: Vec<_> =

@@ -30,14 +30,14 @@ pub fn input_chains(is_ipv4: bool) -> Vec<Chain> {
 
 /// Whether another program may drop or reroute packets that this host sends.
 #[must_use]
-pub fn filters_output(is_ipv4: bool) -> bool {
+pub(crate) fn filters_output(is_ipv4: bool) -> bool {
     has_legacy_filter(is_ipv4)
         || chains(is_ipv4, &[NF_INET_LOCAL_OUT, NF_INET_POST_ROUTING]).is_none_or(|all| !all.is_empty())
 }
 
 /// Whether iptables without nftables is in use.
 #[must_use]
-pub fn has_legacy_filter(is_ipv4: bool) -> bool {
+pub(crate) fn has_legacy_filter(is_ipv4: bool) -> bool {
     let file = if is_ipv4 { "ip_tables_names" } else { "ip6_tables_names" };
     let tables = fs::read_to_string(format!("/proc/thread-self/net/{file}"));
     tables.is_ok_and(|tables| tables.lines().any(|table| table == "filter"))

@@ -27,11 +27,11 @@ const INPUT: Hook =
     Hook { name: "input", number: 1, priority: -300, step: "add nftables rules that copy packets" };
 
 /// Maps each previous owner to the addresses whose packets it gets, each with the remaining time.
-pub type Copies = BTreeMap<IpAddr, Vec<(IpAddr, Duration)>>;
+pub(crate) type Copies = BTreeMap<IpAddr, Vec<(IpAddr, Duration)>>;
 
 /// Which packets a table copies.
 #[derive(Clone, Copy)]
-pub enum Purpose {
+pub(crate) enum Purpose {
     /// TCP packets without SYN, while the previous owner's list of connections is on its way.
     Connections,
     /// ICMP errors, which may concern a connection that a previous owner finishes.
@@ -42,7 +42,7 @@ pub enum Purpose {
 
 /// Tracks the copies for [`Purpose::Connections`].
 #[derive(Debug, Default)]
-pub struct Copier {
+pub(crate) struct Copier {
     /// The address families for which the kernel can copy packets.
     families: Vec<Family>,
     /// Addresses whose packets are copied: to which previous owner, and until when.
@@ -50,16 +50,16 @@ pub struct Copier {
 }
 
 impl Copier {
-    pub fn enable(&mut self, families: Vec<Family>) {
+    pub(crate) fn enable(&mut self, families: Vec<Family>) {
         self.families = families;
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.copied.is_empty()
     }
 
     /// Adds addresses, each with its previous owner and an end. Returns all copies that have not ended.
-    pub fn record(&mut self, pairs: &[(IpAddr, (IpAddr, Instant))], now: Instant) -> Copies {
+    pub(crate) fn record(&mut self, pairs: &[(IpAddr, (IpAddr, Instant))], now: Instant) -> Copies {
         self.copied.retain(|_, (_, end)| *end > now);
         self.copied.extend(pairs.iter().copied());
         let mut all = Copies::new();
@@ -70,7 +70,7 @@ impl Copier {
     }
 
     /// Replaces the table of each family that has one of the `changed` addresses.
-    pub fn replace_tables(&self, batch: &mut Batch, changed: &[IpAddr], copies: &Copies) {
+    pub(crate) fn replace_tables(&self, batch: &mut Batch, changed: &[IpAddr], copies: &Copies) {
         for &family in &self.families {
             if changed.iter().any(|addr| Family::of(*addr) == family) {
                 replace(batch, Purpose::Connections, family, copies);
@@ -78,7 +78,7 @@ impl Copier {
         }
     }
 
-    pub fn remove_tables(&self, batch: &mut Batch) {
+    pub(crate) fn remove_tables(&self, batch: &mut Batch) {
         for &family in &self.families {
             replace(batch, Purpose::Connections, family, &Copies::new());
         }
@@ -86,7 +86,7 @@ impl Copier {
 }
 
 /// Replaces the table of a family. Without copies of this family, it is only removed.
-pub fn replace(batch: &mut Batch, purpose: Purpose, family: Family, copies: &Copies) {
+pub(crate) fn replace(batch: &mut Batch, purpose: Purpose, family: Family, copies: &Copies) {
     let name = match purpose {
         Purpose::Connections => "haclusterd-copy",
         Purpose::Errors => "haclusterd-errors",

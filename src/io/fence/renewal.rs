@@ -33,17 +33,17 @@ const STEPS_PER_LEASE: u32 = 32;
 /// Added to the number of a rule that extends the time for finishing connections.
 const FINISH_BIT: u8 = 0x80;
 /// The chain that sees the packets on `lo`, and sends the renewal frames among them to [`RENEW`].
-pub const RENEWALS: &str = "renewals";
+pub(crate) const RENEWALS: &str = "renewals";
 /// The chain with the rules that restart timers.
-pub const RENEW: &str = "renew";
+pub(crate) const RENEW: &str = "renew";
 /// The priority of [`RENEWALS`]: before the chains of nearly all other programs.
-pub const PRIORITY: i32 = -100_000;
+pub(crate) const PRIORITY: i32 = -100_000;
 /// After this many lost frames in a row, the daemon warns.
 const MAX_LOST: u32 = 20;
 
 /// An end that several addresses share, and that a renewal frame extends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Renewal {
+pub(crate) enum Renewal {
     /// The common end of the addresses that this host serves.
     Common,
     /// The time for finishing connections.
@@ -51,7 +51,7 @@ pub enum Renewal {
 }
 
 impl Renewal {
-    pub const BOTH: [Renewal; 2] = [Renewal::Common, Renewal::Finish];
+    pub(crate) const BOTH: [Renewal; 2] = [Renewal::Common, Renewal::Finish];
 
     /// The timer that has this end.
     fn timer(self) -> &'static str {
@@ -64,14 +64,14 @@ impl Renewal {
     }
 
     /// Sets this end in a transaction. If `remaining` is `None`, the timer stops.
-    pub fn set(self, batch: &mut Batch, remaining: Option<Duration>, renewals: Option<&Renewals>) {
+    pub(crate) fn set(self, batch: &mut Batch, remaining: Option<Duration>, renewals: Option<&Renewals>) {
         let longest = renewals.map(Renewals::longest).unwrap_or_default();
         batch.in_each_table(|batch| elements::set_timer(batch, (NAME, self.timer()), remaining, longest));
     }
 }
 
 /// Creates the chain [`RENEW`] in the batch's present table.
-pub fn add_chain(batch: &mut Batch, renewals: Option<&Renewals>) {
+pub(crate) fn add_chain(batch: &mut Batch, renewals: Option<&Renewals>) {
     table::new_plain_chain(batch, RENEW);
     let Some(renewals) = renewals else { return };
     for renewal in Renewal::BOTH {
@@ -88,7 +88,7 @@ pub fn add_chain(batch: &mut Batch, renewals: Option<&Renewals>) {
 
 /// Sends renewal frames.
 #[derive(Debug)]
-pub struct Renewals {
+pub(crate) struct Renewals {
     socket: Socket,
     /// The timeouts of the rules, longest first.
     timeouts: Vec<Duration>,
@@ -98,7 +98,7 @@ pub struct Renewals {
 
 impl Renewals {
     /// `leases`: the longest times for which entries are opened.
-    pub fn open(leases: &[Duration]) -> io::Result<Renewals> {
+    pub(crate) fn open(leases: &[Duration]) -> io::Result<Renewals> {
         let mut timeouts: Vec<Duration> = leases
             .iter()
             .flat_map(|lease| {
@@ -122,7 +122,7 @@ impl Renewals {
 
     /// Sends these tables the frame for the rule with the longest timeout up to `remaining`. Returns false if even that is more than
     /// 10% shorter, or if a timer does not have that time afterwards.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         renewal: Renewal,
         remaining: Duration,

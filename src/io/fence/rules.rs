@@ -11,20 +11,20 @@ use super::saved::TIMER_KEY;
 use super::table::Family;
 use super::wire::{Batch, Bytes, NLM_F_APPEND, NLM_F_CREATE, TableFamily, address_bytes};
 use crate::io::sys::netlink::LOOPBACK;
-pub use crate::io::sys::segment::{ACK, RST, SYN, TCP};
+pub(crate) use crate::io::sys::segment::{ACK, RST, SYN, TCP};
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
 use std::time::Duration;
 
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
-pub const NFT_MSG_NEWRULE: u8 = 6;
+pub(crate) const NFT_MSG_NEWRULE: u8 = 6;
 const NFTA_RULE_TABLE: u16 = 1;
-pub const NFTA_RULE_CHAIN: u16 = 2;
+pub(crate) const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
-pub const NFTA_LIST_ELEM: u16 = 1;
+pub(crate) const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_EXPR_NAME: u16 = 1;
 const NFTA_EXPR_DATA: u16 = 2;
-pub const NFTA_DATA_VALUE: u16 = 1;
+pub(crate) const NFTA_DATA_VALUE: u16 = 1;
 const NFTA_DATA_VERDICT: u16 = 2;
 const NFTA_VERDICT_CODE: u16 = 1;
 const NFTA_VERDICT_CHAIN: u16 = 2;
@@ -34,13 +34,13 @@ const NFTA_META_KEY: u16 = 2;
 const NFTA_META_SREG: u16 = 3;
 const NFT_META_PROTOCOL: u32 = 1;
 const NFT_META_MARK: u32 = 3;
-pub const NFT_META_IIF: u32 = 4;
-pub const NFT_META_OIF: u32 = 5;
-pub const NFT_META_IIFNAME: u32 = 6;
-pub const NFT_META_OIFNAME: u32 = 7;
-pub const NFT_META_L4PROTO: u32 = 16;
-pub const NFT_META_IIFKIND: u32 = 26;
-pub const NFT_META_OIFKIND: u32 = 27;
+pub(crate) const NFT_META_IIF: u32 = 4;
+pub(crate) const NFT_META_OIF: u32 = 5;
+pub(crate) const NFT_META_IIFNAME: u32 = 6;
+pub(crate) const NFT_META_OIFNAME: u32 = 7;
+pub(crate) const NFT_META_L4PROTO: u32 = 16;
+pub(crate) const NFT_META_IIFKIND: u32 = 26;
+pub(crate) const NFT_META_OIFKIND: u32 = 27;
 
 const NFTA_DUP_SREG_ADDR: u16 = 1;
 const NFTA_DUP_SREG_DEV: u16 = 2;
@@ -74,9 +74,9 @@ const NFTA_PAYLOAD_SREG: u16 = 5;
 const NFTA_PAYLOAD_CSUM_TYPE: u16 = 6;
 const NFTA_PAYLOAD_CSUM_OFFSET: u16 = 7;
 const NFT_PAYLOAD_CSUM_INET: u32 = 1;
-pub const NFT_PAYLOAD_LL_HEADER: u32 = 0;
-pub const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
-pub const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
+pub(crate) const NFT_PAYLOAD_LL_HEADER: u32 = 0;
+pub(crate) const NFT_PAYLOAD_NETWORK_HEADER: u32 = 1;
+pub(crate) const NFT_PAYLOAD_TRANSPORT_HEADER: u32 = 2;
 
 const NFTA_CMP_SREG: u16 = 1;
 const NFTA_CMP_OP: u16 = 2;
@@ -106,39 +106,39 @@ const NFT_RETURN: i32 = -5;
 
 const NFT_REG_VERDICT: u32 = 0;
 /// The register that all expressions use unless they name another one. It has the value that was loaded last.
-pub const NFT_REG_1: u32 = 1;
+pub(crate) const NFT_REG_1: u32 = 1;
 const NFT_REG_2: u32 = 2;
 /// The first of the registers with 4 bytes each. [`NFT_REG_1`] has the same place as the first four.
 const NFT_REG32_00: u32 = 8;
 
-pub const ARP: u16 = 0x0806;
-pub const IPV4: u16 = 0x0800;
-pub const IPV6: u16 = 0x86dd;
+pub(crate) const ARP: u16 = 0x0806;
+pub(crate) const IPV4: u16 = 0x0800;
+pub(crate) const IPV6: u16 = 0x86dd;
 /// Protocol numbers.
-pub const ICMP: u8 = 1;
-pub const ICMPV6: u8 = 58;
+pub(crate) const ICMP: u8 = 1;
+pub(crate) const ICMPV6: u8 = 58;
 /// Where the TCP header has its flags, in bytes from its start.
-pub const FLAGS_OFFSET: u32 = 13;
+pub(crate) const FLAGS_OFFSET: u32 = 13;
 
 /// Where an IP packet has one of its addresses, in bytes from the start of the network header.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct AddressOffset {
+pub(crate) struct AddressOffset {
     ipv4: u32,
     ipv6: u32,
 }
 
-pub const SOURCE: AddressOffset = AddressOffset { ipv4: 12, ipv6: 8 };
-pub const DESTINATION: AddressOffset = AddressOffset { ipv4: 16, ipv6: 24 };
+pub(crate) const SOURCE: AddressOffset = AddressOffset { ipv4: 12, ipv6: 8 };
+pub(crate) const DESTINATION: AddressOffset = AddressOffset { ipv4: 16, ipv6: 24 };
 
 impl AddressOffset {
     /// Loads the address of a packet of this family.
-    pub fn load(self, list: &mut Bytes, family: Family) {
+    pub(crate) fn load(self, list: &mut Bytes, family: Family) {
         load(list, if family == Family::V4 { self.ipv4 } else { self.ipv6 }, family.length());
     }
 }
 
 /// Adds a rule to the end of a chain.
-pub fn add_rule(batch: &mut Batch, table: &str, chain: &str, expressions: impl FnOnce(&mut Bytes)) {
+pub(crate) fn add_rule(batch: &mut Batch, table: &str, chain: &str, expressions: impl FnOnce(&mut Bytes)) {
     batch.add(NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_APPEND, "add a rule", |rule| {
         rule.text(NFTA_RULE_TABLE, table)
             .text(NFTA_RULE_CHAIN, chain)
@@ -146,37 +146,37 @@ pub fn add_rule(batch: &mut Batch, table: &str, chain: &str, expressions: impl F
     });
 }
 
-pub fn expression(list: &mut Bytes, name: &str, fill: impl FnOnce(&mut Bytes)) {
+pub(crate) fn expression(list: &mut Bytes, name: &str, fill: impl FnOnce(&mut Bytes)) {
     list.nest(NFTA_LIST_ELEM, |expression| {
         expression.text(NFTA_EXPR_NAME, name).nest(NFTA_EXPR_DATA, fill);
     });
 }
 
 /// Adds an attribute with a value, such as an address.
-pub fn add_value(to: &mut Bytes, kind: u16, value: &[u8]) {
+pub(crate) fn add_value(to: &mut Bytes, kind: u16, value: &[u8]) {
     to.nest(kind, |data| {
         data.bytes(NFTA_DATA_VALUE, value);
     });
 }
 
-pub fn require_family(list: &mut Bytes, family: Family) {
+pub(crate) fn require_family(list: &mut Bytes, family: Family) {
     require_ethertype(list, if family == Family::V4 { IPV4 } else { IPV6 });
 }
 
-pub fn require_ethertype(list: &mut Bytes, ethertype: u16) {
+pub(crate) fn require_ethertype(list: &mut Bytes, ethertype: u16) {
     load_meta(list, NFT_META_PROTOCOL);
     require_equal(list, &ethertype.to_be_bytes());
 }
 
 /// Matches if the name or kind of an interface is this text. nft can load such a rule while the interface is missing,
 /// but not a rule with its index.
-pub fn require_text(list: &mut Bytes, key: u32, text: &str) {
+pub(crate) fn require_text(list: &mut Bytes, key: u32, text: &str) {
     load_meta(list, key);
     require_equal(list, &padded(text));
 }
 
 /// The opposite of [`require_text`]. It also matches packets without such an interface.
-pub fn require_other_text(list: &mut Bytes, key: u32, text: &str) {
+pub(crate) fn require_other_text(list: &mut Bytes, key: u32, text: &str) {
     load_meta(list, key);
     require_different(list, &padded(text));
 }
@@ -188,19 +188,19 @@ fn padded(text: &str) -> Vec<u8> {
 }
 
 /// Matches packets on `lo`. `interface`: [`NFT_META_IIF`] or [`NFT_META_OIF`].
-pub fn require_loopback(list: &mut Bytes, interface: u32) {
+pub(crate) fn require_loopback(list: &mut Bytes, interface: u32) {
     load_meta(list, interface);
     require_equal(list, &LOOPBACK.to_ne_bytes());
 }
 
 /// Matches packets that have an Ethernet header.
-pub fn require_link_header(list: &mut Bytes) {
+pub(crate) fn require_link_header(list: &mut Bytes) {
     const ETHERTYPE_OFFSET: u32 = 12;
     load_payload(list, NFT_REG_1, NFT_PAYLOAD_LL_HEADER, ETHERTYPE_OFFSET, 1);
     require_different(list, &[0]);
 }
 
-pub fn load_meta(list: &mut Bytes, key: u32) {
+pub(crate) fn load_meta(list: &mut Bytes, key: u32) {
     load_meta_into(list, NFT_REG_1, key);
 }
 
@@ -211,25 +211,25 @@ fn load_meta_into(list: &mut Bytes, register: u32, key: u32) {
 }
 
 /// Loads the packet's source address, followed by the name of the interface by which it leaves.
-pub fn load_source_and_exit(list: &mut Bytes, family: Family) {
+pub(crate) fn load_source_and_exit(list: &mut Bytes, family: Family) {
     SOURCE.load(list, family);
     load_meta_into(list, NFT_REG32_00 + family.length() / 4, NFT_META_OIFNAME);
 }
 
 /// Matches packets whose source or destination address belongs to this host.
-pub fn require_local(list: &mut Bytes, address: AddressOffset) {
+pub(crate) fn require_local(list: &mut Bytes, address: AddressOffset) {
     require_local_route(list, if address == SOURCE { NFTA_FIB_F_SADDR } else { NFTA_FIB_F_DADDR });
 }
 
 /// Matches packets whose destination belongs to the interface at which they arrive, or whose source belongs to the one by
 /// which they leave. Before Linux 6.15, only this finds an address in a VRF.
-pub fn require_local_on_interface(list: &mut Bytes, address: AddressOffset) {
+pub(crate) fn require_local_on_interface(list: &mut Bytes, address: AddressOffset) {
     let (outgoing, incoming) = (NFTA_FIB_F_SADDR | NFTA_FIB_F_OIF, NFTA_FIB_F_DADDR | NFTA_FIB_F_IIF);
     require_local_route(list, if address == SOURCE { outgoing } else { incoming });
 }
 
 /// Matches packets whose destination does not belong to this host.
-pub fn require_remote_destination(list: &mut Bytes) {
+pub(crate) fn require_remote_destination(list: &mut Bytes) {
     load_route_type(list, NFTA_FIB_F_DADDR);
     require_different(list, &RTN_LOCAL.to_ne_bytes());
 }
@@ -248,7 +248,7 @@ fn load_route_type(list: &mut Bytes, flags: u32) {
 }
 
 /// Matches TCP packets in which, of the flags `among`, exactly those in `set` are set.
-pub fn require_flags(list: &mut Bytes, among: u8, set: u8) {
+pub(crate) fn require_flags(list: &mut Bytes, among: u8, set: u8) {
     load_flags(list, among);
     require_equal(list, &[set]);
 }
@@ -262,7 +262,7 @@ fn load_flags(list: &mut Bytes, among: u8) {
 }
 
 /// Clears all bits of the value in the register except those in `kept`, and then changes those in `flipped`.
-pub fn change_bits(list: &mut Bytes, register: u32, kept: &[u8], flipped: &[u8]) {
+pub(crate) fn change_bits(list: &mut Bytes, register: u32, kept: &[u8], flipped: &[u8]) {
     let length = u32::try_from(kept.len()).unwrap_or(u32::MAX);
     expression(list, "bitwise", |bitwise| {
         bitwise
@@ -275,7 +275,7 @@ pub fn change_bits(list: &mut Bytes, register: u32, kept: &[u8], flipped: &[u8])
 }
 
 /// Matches IP packets with this source or destination address.
-pub fn require_address(list: &mut Bytes, addr: IpAddr, offset: AddressOffset) {
+pub(crate) fn require_address(list: &mut Bytes, addr: IpAddr, offset: AddressOffset) {
     let family = Family::of(addr);
     require_family(list, family);
     offset.load(list, family);
@@ -283,12 +283,12 @@ pub fn require_address(list: &mut Bytes, addr: IpAddr, offset: AddressOffset) {
 }
 
 /// Loads bytes of the packet. `offset` counts from the start of the network header.
-pub fn load(list: &mut Bytes, offset: u32, length: u32) {
+pub(crate) fn load(list: &mut Bytes, offset: u32, length: u32) {
     load_payload(list, NFT_REG_1, NFT_PAYLOAD_NETWORK_HEADER, offset, length);
 }
 
 /// Loads bytes of the packet into a register. `offset` counts from the start of the header `base`.
-pub fn load_payload(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u32) {
+pub(crate) fn load_payload(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u32) {
     copy_payload(list, NFTA_PAYLOAD_DREG, register, base, offset, length);
 }
 
@@ -301,12 +301,12 @@ fn copy_payload(list: &mut Bytes, role: u16, register: u32, base: u32, offset: u
 }
 
 /// Matches if the loaded value is this one.
-pub fn require_equal(list: &mut Bytes, value: &[u8]) {
+pub(crate) fn require_equal(list: &mut Bytes, value: &[u8]) {
     compare(list, NFT_CMP_EQ, value);
 }
 
 /// Matches if the loaded value is not this one.
-pub fn require_different(list: &mut Bytes, value: &[u8]) {
+pub(crate) fn require_different(list: &mut Bytes, value: &[u8]) {
     compare(list, NFT_CMP_NEQ, value);
 }
 
@@ -324,13 +324,13 @@ fn load_timer_key(list: &mut Bytes) {
 }
 
 /// Matches while the timer runs.
-pub fn require_running(list: &mut Bytes, timer: &str) {
+pub(crate) fn require_running(list: &mut Bytes, timer: &str) {
     load_timer_key(list);
     require_in_set(list, timer);
 }
 
 /// Lets the timer end after `timeout`. `longest`: see [`set_timer`](super::elements::set_timer).
-pub fn restart_timer(list: &mut Bytes, timer: &str, timeout: Duration, longest: Duration) {
+pub(crate) fn restart_timer(list: &mut Bytes, timer: &str, timeout: Duration, longest: Duration) {
     for (operation, timeout) in [(NFT_DYNSET_OP_ADD, longest), (NFT_DYNSET_OP_UPDATE, timeout)] {
         load_timer_key(list);
         expression(list, "dynset", |dynset| {
@@ -344,7 +344,7 @@ pub fn restart_timer(list: &mut Bytes, timer: &str, timeout: Duration, longest: 
 }
 
 /// Gives the packet a TTL of 2, so that it arrives at a neighbor with 1. That distinguishes it from clients' packets.
-pub fn limit_to_one_hop(list: &mut Bytes, family: Family) {
+pub(crate) fn limit_to_one_hop(list: &mut Bytes, family: Family) {
     const CHECKSUM_OFFSET: u32 = 10;
     if family == Family::V6 {
         load_value(list, &[2]);
@@ -362,7 +362,7 @@ pub fn limit_to_one_hop(list: &mut Bytes, family: Family) {
 }
 
 /// Ends the rule for packets that may take no further hop.
-pub fn require_further_hop(list: &mut Bytes, family: Family) {
+pub(crate) fn require_further_hop(list: &mut Bytes, family: Family) {
     load(list, family.ttl_offset(), 1);
     require_different(list, &[1]);
 }
@@ -373,7 +373,7 @@ fn load_arrival_interface(list: &mut Bytes) {
 }
 
 /// Sends the packet to the loaded address, by the interface at which it has arrived. That lowers its TTL.
-pub fn forward(list: &mut Bytes, family: Family) {
+pub(crate) fn forward(list: &mut Bytes, family: Family) {
     load_arrival_interface(list);
     expression(list, "fwd", |fwd| {
         fwd.number(NFTA_FWD_SREG_DEV, NFT_REG_2)
@@ -383,25 +383,25 @@ pub fn forward(list: &mut Bytes, family: Family) {
 }
 
 /// Sends a copy of the packet to the loaded address. That lowers the copy's TTL.
-pub fn copy(list: &mut Bytes) {
+pub(crate) fn copy(list: &mut Bytes) {
     expression(list, "dup", |dup| {
         dup.number(NFTA_DUP_SREG_ADDR, NFT_REG_1);
     });
 }
 
 /// Like [`copy`], by the interface at which the packet has arrived.
-pub fn copy_by_same_interface(list: &mut Bytes) {
+pub(crate) fn copy_by_same_interface(list: &mut Bytes) {
     load_arrival_interface(list);
     expression(list, "dup", |dup| {
         dup.number(NFTA_DUP_SREG_ADDR, NFT_REG_1).number(NFTA_DUP_SREG_DEV, NFT_REG_2);
     });
 }
 
-pub fn load_value(list: &mut Bytes, value: &[u8]) {
+pub(crate) fn load_value(list: &mut Bytes, value: &[u8]) {
     load_value_into(list, NFT_REG_1, value);
 }
 
-pub fn load_value_into(list: &mut Bytes, register: u32, value: &[u8]) {
+pub(crate) fn load_value_into(list: &mut Bytes, register: u32, value: &[u8]) {
     expression(list, "immediate", |immediate| {
         immediate.number(NFTA_IMMEDIATE_DREG, register);
         add_value(immediate, NFTA_IMMEDIATE_DATA, value);
@@ -409,7 +409,7 @@ pub fn load_value_into(list: &mut Bytes, register: u32, value: &[u8]) {
 }
 
 /// Replaces the packet's firewall mark.
-pub fn set_mark(list: &mut Bytes, mark: u32) {
+pub(crate) fn set_mark(list: &mut Bytes, mark: u32) {
     load_value(list, &mark.to_ne_bytes());
     expression(list, "meta", |meta| {
         meta.number(NFTA_META_KEY, NFT_META_MARK).number(NFTA_META_SREG, NFT_REG_1);
@@ -417,27 +417,27 @@ pub fn set_mark(list: &mut Bytes, mark: u32) {
 }
 
 /// Replaces the packet's source MAC address.
-pub fn set_source_mac(list: &mut Bytes, mac: MacAddr) {
+pub(crate) fn set_source_mac(list: &mut Bytes, mac: MacAddr) {
     const SOURCE_MAC_OFFSET: u32 = 6;
     load_value(list, &mac.0);
     store(list, NFT_REG_1, NFT_PAYLOAD_LL_HEADER, SOURCE_MAC_OFFSET, 6);
 }
 
 /// Writes the value in the register into the packet.
-pub fn store(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u32) {
+pub(crate) fn store(list: &mut Bytes, register: u32, base: u32, offset: u32, length: u32) {
     copy_payload(list, NFTA_PAYLOAD_SREG, register, base, offset, length);
 }
 
 /// Looks up the value that begins in the register `from` in a map, and loads the result into the register `to`. Ends the
 /// rule if the map does not have the value.
-pub fn look_up(list: &mut Bytes, map: &str, from: u32, to: u32) {
+pub(crate) fn look_up(list: &mut Bytes, map: &str, from: u32, to: u32) {
     expression(list, "lookup", |lookup| {
         lookup.number(NFTA_LOOKUP_SREG, from).text(NFTA_LOOKUP_SET, map).number(NFTA_LOOKUP_DREG, to);
     });
 }
 
 /// Matches if the set lacks the loaded value.
-pub fn require_not_in_set(list: &mut Bytes, set: &str) {
+pub(crate) fn require_not_in_set(list: &mut Bytes, set: &str) {
     const NFTA_LOOKUP_FLAGS: u16 = 5;
     const NFT_LOOKUP_F_INV: u32 = 1;
     expression(list, "lookup", |lookup| {
@@ -449,37 +449,37 @@ pub fn require_not_in_set(list: &mut Bytes, set: &str) {
 }
 
 /// Matches if the set has the loaded value.
-pub fn require_in_set(list: &mut Bytes, set: &str) {
+pub(crate) fn require_in_set(list: &mut Bytes, set: &str) {
     require_key_in_set(list, set, NFT_REG_1);
 }
 
 /// Matches if the set has the value that begins in this register.
-pub fn require_key_in_set(list: &mut Bytes, set: &str, register: u32) {
+pub(crate) fn require_key_in_set(list: &mut Bytes, set: &str, register: u32) {
     expression(list, "lookup", |lookup| {
         lookup.number(NFTA_LOOKUP_SREG, register).text(NFTA_LOOKUP_SET, set);
     });
 }
 
-pub fn drop_packet(list: &mut Bytes) {
+pub(crate) fn drop_packet(list: &mut Bytes) {
     set_verdict(list, NF_DROP, None);
 }
 
 /// Lets the packet go on to other programs' chains.
-pub fn pass_packet(list: &mut Bytes) {
+pub(crate) fn pass_packet(list: &mut Bytes) {
     set_verdict(list, NF_ACCEPT, None);
 }
 
-pub fn jump(list: &mut Bytes, chain: &str) {
+pub(crate) fn jump(list: &mut Bytes, chain: &str) {
     set_verdict(list, NFT_JUMP, Some(chain));
 }
 
 /// Continues after the last [`jump`].
-pub fn leave_chain(list: &mut Bytes) {
+pub(crate) fn leave_chain(list: &mut Bytes) {
     set_verdict(list, NFT_RETURN, None);
 }
 
 /// Like [`jump`], but the packet does not return.
-pub fn go_to(list: &mut Bytes, chain: &str) {
+pub(crate) fn go_to(list: &mut Bytes, chain: &str) {
     set_verdict(list, NFT_GOTO, Some(chain));
 }
 

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 /// The kernel's ruleset, as far as the fence knows it.
 #[derive(Debug)]
-pub struct Ruleset {
+pub(crate) struct Ruleset {
     socket: Socket,
     /// The generation after the fence's last transaction. `None`: another program has changed the ruleset since.
     generation: Option<u32>,
@@ -21,30 +21,34 @@ pub struct Ruleset {
 }
 
 impl Ruleset {
-    pub fn new(socket: Socket) -> Ruleset {
+    pub(crate) fn new(socket: Socket) -> Ruleset {
         Ruleset { socket, generation: None, built: Fingerprint::new(), is_verified: true }
     }
 
     /// The socket, for reading. A transaction on it looks like one of another program.
-    pub fn socket(&mut self) -> &mut Socket {
+    pub(crate) fn socket(&mut self) -> &mut Socket {
         &mut self.socket
     }
 
     /// False if another transaction, maybe of this daemon, came before the built tables were read. They are then built
     /// again, but that is not reported as a repair.
-    pub fn is_verified(&self) -> bool {
+    pub(crate) fn is_verified(&self) -> bool {
         self.is_verified
     }
 
     /// Whether another program may have changed the ruleset since the last transaction.
-    pub fn may_be_changed(&mut self) -> bool {
+    pub(crate) fn may_be_changed(&mut self) -> bool {
         self.socket.generation().map_or(true, |generation| Some(generation) != self.generation)
     }
 
     /// Makes a transaction, on the condition that no other program has changed the ruleset. Otherwise, repeats it without
     /// that condition, and the next command checks the tables. `fill` must read the clock in each call, because the first
     /// attempt may have waited for a lock.
-    pub fn commit(&mut self, layout: Layout, fill: impl Fn(&mut Batch, &Socket)) -> Result<(), Refusal> {
+    pub(crate) fn commit(
+        &mut self,
+        layout: Layout,
+        fill: impl Fn(&mut Batch, &Socket),
+    ) -> Result<(), Refusal> {
         for generation in [self.generation, None] {
             let mut batch = Batch::for_tables(generation, layout.tables().families());
             fill(&mut batch, &self.socket);
@@ -63,7 +67,7 @@ impl Ruleset {
     }
 
     /// Reads the tables. Returns false if they differ from those that were built. Ignores the elements of their sets.
-    pub fn is_as_built(&mut self) -> Result<bool, Refusal> {
+    pub(crate) fn is_as_built(&mut self) -> Result<bool, Refusal> {
         self.generation = None;
         for _ in 0..MAX_ATTEMPTS {
             let generation = self.socket.generation()?;
@@ -80,7 +84,7 @@ impl Ruleset {
 
     /// Replaces the tables by those that `fill` creates, and remembers their fingerprint. If an interface disappears
     /// meanwhile, calls `fill` again.
-    pub fn replace(
+    pub(crate) fn replace(
         &mut self,
         layout: Layout,
         mut fill: impl FnMut(&mut Batch, &Socket),
@@ -107,7 +111,7 @@ impl Ruleset {
     }
 
     /// Removes the tables of all layouts. `fill` adds further changes to that transaction.
-    pub fn remove_and(
+    pub(crate) fn remove_and(
         &mut self,
         layout: Layout,
         fill: impl FnOnce(&mut Batch, &Socket),

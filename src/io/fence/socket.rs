@@ -15,19 +15,19 @@ const SEND_BUFFER_SIZE: usize = 4 * 1024 * 1024;
 const MAX_ANSWERS: usize = 16 * 1024;
 
 // What an error message says was refused.
-pub const ANSWER_STEP: &str = "answer";
-pub const GENERATION_STEP: &str = "report the generation of its nftables ruleset";
+pub(crate) const ANSWER_STEP: &str = "answer";
+pub(crate) const GENERATION_STEP: &str = "report the generation of its nftables ruleset";
 
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
 const NFT_MSG_GETGEN: u8 = 16;
 const NFTA_GEN_ID: u16 = 1;
 
 #[derive(Debug)]
-pub struct Socket(BlockingSocket);
+pub(crate) struct Socket(BlockingSocket);
 
 /// Why the kernel did not do something.
 #[derive(Debug)]
-pub struct Refusal {
+pub(crate) struct Refusal {
     pub errno: Errno,
     /// What was refused, in words that can follow "the kernel refused to".
     pub step: &'static str,
@@ -43,7 +43,7 @@ impl Refusal {
 
 impl Socket {
     /// Opens the socket.
-    pub fn open() -> io::Result<Socket> {
+    pub(crate) fn open() -> io::Result<Socket> {
         let netlink = BlockingSocket::open(NETLINK_NETFILTER)?;
         // If this is not allowed, the default size has room for some hundred addresses.
         let _ = set_socket_send_buffer_size_force(&netlink, SEND_BUFFER_SIZE);
@@ -51,12 +51,12 @@ impl Socket {
     }
 
     /// The name of an interface. `None`: it does not exist.
-    pub fn device(&self, ifindex: u32) -> Option<String> {
+    pub(crate) fn device(&self, ifindex: u32) -> Option<String> {
         netdevice::index_to_name(&self.0, ifindex).ok()
     }
 
     /// Sends a transaction and waits until the kernel has carried it out.
-    pub fn commit(&mut self, batch: Batch) -> Result<(), Refusal> {
+    pub(crate) fn commit(&mut self, batch: Batch) -> Result<(), Refusal> {
         let (requests, steps) = batch.seal();
         self.0.send(requests).map_err(|errno| Refusal::of(errno, "accept a transaction"))?;
         let outcome = self.0.receive(|at, reply| match (reply, steps.get(at)) {
@@ -71,7 +71,7 @@ impl Socket {
 
     /// Requests a list. Returns the attributes of each member that `keep` selects, or `None` if the list changed while it
     /// was read.
-    pub fn list(
+    pub(crate) fn list(
         &mut self,
         family: TableFamily,
         kind: u8,
@@ -94,7 +94,7 @@ impl Socket {
     }
 
     /// Requests a single object, and returns its attributes.
-    pub fn get(
+    pub(crate) fn get(
         &mut self,
         family: TableFamily,
         kind: u8,
@@ -107,7 +107,7 @@ impl Socket {
     }
 
     /// The generation of the ruleset. Each transaction of any program raises it by one.
-    pub fn generation(&mut self) -> Result<u32, Refusal> {
+    pub(crate) fn generation(&mut self) -> Result<u32, Refusal> {
         let answer = self.get(TableFamily::Netdev, NFT_MSG_GETGEN, GENERATION_STEP, |_| ())?;
         let number = wire::attribute(&answer, NFTA_GEN_ID).and_then(|id| wire::octets(id, 0));
         number.map(u32::from_be_bytes).ok_or(Refusal::of(Errno::BADMSG, GENERATION_STEP))

@@ -24,34 +24,34 @@ use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-pub const NAME: &str = "haclusterd";
+pub(crate) const NAME: &str = "haclusterd";
 /// Comment that `nft list ruleset` shows.
 const COMMENT: &[u8] = b"kept by haclusterd, and rebuilt when changed\0";
 
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
-pub const NFT_MSG_NEWTABLE: u8 = 0;
-pub const NFT_MSG_GETTABLE: u8 = 1;
-pub const NFT_MSG_DELTABLE: u8 = 2;
+pub(crate) const NFT_MSG_NEWTABLE: u8 = 0;
+pub(crate) const NFT_MSG_GETTABLE: u8 = 1;
+pub(crate) const NFT_MSG_DELTABLE: u8 = 2;
 const NFT_MSG_NEWCHAIN: u8 = 3;
-pub const NFT_MSG_GETCHAIN: u8 = 4;
-pub const NFT_MSG_GETRULE: u8 = 7;
+pub(crate) const NFT_MSG_GETCHAIN: u8 = 4;
+pub(crate) const NFT_MSG_GETRULE: u8 = 7;
 const NFT_MSG_NEWSET: u8 = 9;
 const NFT_MSG_GETSET: u8 = 10;
 
-pub const NFTA_TABLE_NAME: u16 = 1;
-pub const NFTA_TABLE_FLAGS: u16 = 2;
+pub(crate) const NFTA_TABLE_NAME: u16 = 1;
+pub(crate) const NFTA_TABLE_FLAGS: u16 = 2;
 /// The number of the table's chains, sets and other objects.
 const NFTA_TABLE_USE: u16 = 3;
-pub const NFTA_TABLE_HANDLE: u16 = 4;
+pub(crate) const NFTA_TABLE_HANDLE: u16 = 4;
 const NFTA_TABLE_USERDATA: u16 = 6;
 
 const NFTA_CHAIN_TABLE: u16 = 1;
 const NFTA_CHAIN_HANDLE: u16 = 2;
-pub const NFTA_CHAIN_NAME: u16 = 3;
-pub const NFTA_CHAIN_HOOK: u16 = 4;
-pub const NFTA_CHAIN_POLICY: u16 = 5;
-pub const NFTA_CHAIN_TYPE: u16 = 7;
-pub const NFTA_HOOK_HOOKNUM: u16 = 1;
+pub(crate) const NFTA_CHAIN_NAME: u16 = 3;
+pub(crate) const NFTA_CHAIN_HOOK: u16 = 4;
+pub(crate) const NFTA_CHAIN_POLICY: u16 = 5;
+pub(crate) const NFTA_CHAIN_TYPE: u16 = 7;
+pub(crate) const NFTA_HOOK_HOOKNUM: u16 = 1;
 const NFTA_HOOK_PRIORITY: u16 = 2;
 const NFTA_HOOK_DEV: u16 = 3;
 
@@ -77,16 +77,16 @@ const NFT_SET_EVAL: u32 = 0x20;
 const TABLE_ATTRIBUTE: u16 = NFTA_TABLE_NAME;
 
 // What an error message says was refused. `FenceError` also uses these texts to tell which feature the kernel lacks.
-pub const TABLE_STEP: &str = "create an nftables table of the family netdev";
-pub const INGRESS_STEP: &str = "add nftables rules for packets that arrive at an interface";
-pub const EGRESS_STEP: &str = "add nftables rules for packets that leave by an interface";
-pub const IP_STEP: &str = "add nftables rules for IP and ARP packets";
-pub const EXPIRATION_STEP: &str = "set the remaining time of an element of an nftables set";
-pub const LIST_STEP: &str = "list the fence's nftables table";
+pub(crate) const TABLE_STEP: &str = "create an nftables table of the family netdev";
+pub(crate) const INGRESS_STEP: &str = "add nftables rules for packets that arrive at an interface";
+pub(crate) const EGRESS_STEP: &str = "add nftables rules for packets that leave by an interface";
+pub(crate) const IP_STEP: &str = "add nftables rules for IP and ARP packets";
+pub(crate) const EXPIRATION_STEP: &str = "set the remaining time of an element of an nftables set";
+pub(crate) const LIST_STEP: &str = "list the fence's nftables table";
 
 /// A set of addresses. Each exists for IPv4 and for IPv6.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Set {
+pub(crate) enum Set {
     /// Addresses whose packets are dropped unless [`Set::Lease`] or [`Set::Kept`] lets them pass.
     Guard,
     /// Addresses that pass until their element times out.
@@ -102,17 +102,17 @@ pub enum Set {
 }
 
 /// The timer for the common end of all addresses in [`Set::Kept`].
-pub const ALIVE: &str = "alive";
+pub(crate) const ALIVE: &str = "alive";
 /// The timer for the addresses in [`Set::Finish`].
-pub const FINISHING: &str = "finishing";
+pub(crate) const FINISHING: &str = "finishing";
 /// The timer that runs until this host's last lease ends. Addresses in [`Set::Lease`] only pass while it runs,
 /// because a saved ruleset can bring their elements back.
-pub const LEASED: &str = "leased";
+pub(crate) const LEASED: &str = "leased";
 
 /// The set with the names of the interfaces that the addresses in [`Set::Finish`] have left.
-pub const OUTER: &str = "outer";
+pub(crate) const OUTER: &str = "outer";
 /// nft's number for the type of an interface's name, and the length of that.
-pub const INTERFACE_KEY: (u32, u32) = (41, 16);
+pub(crate) const INTERFACE_KEY: (u32, u32) = (41, 16);
 
 impl Set {
     fn kind(self) -> SetKind {
@@ -123,7 +123,7 @@ impl Set {
         }
     }
 
-    pub fn name(self, family: Family) -> &'static str {
+    pub(crate) fn name(self, family: Family) -> &'static str {
         match (self, family) {
             (Set::Guard, Family::V4) => "guard4",
             (Set::Guard, Family::V6) => "guard6",
@@ -142,35 +142,35 @@ impl Set {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Family {
+pub(crate) enum Family {
     V4,
     V6,
 }
 
 impl Family {
-    pub const BOTH: [Family; 2] = [Family::V4, Family::V6];
+    pub(crate) const BOTH: [Family; 2] = [Family::V4, Family::V6];
 
-    pub fn of(addr: IpAddr) -> Family {
+    pub(crate) fn of(addr: IpAddr) -> Family {
         if addr.is_ipv4() { Family::V4 } else { Family::V6 }
     }
 
     /// nft's number for the type of an address, which the kernel only stores for nft.
-    pub fn address_type(self) -> u32 {
+    pub(crate) fn address_type(self) -> u32 {
         if self == Family::V4 { 7 } else { 8 }
     }
 
     /// Where a packet has its TTL or hop limit, in bytes from the start of the network header.
-    pub fn ttl_offset(self) -> u32 {
+    pub(crate) fn ttl_offset(self) -> u32 {
         if self == Family::V4 { 8 } else { 7 }
     }
 
     /// nft's number for the type of an address, and its length in bytes.
-    pub fn key(self) -> (u32, u32) {
+    pub(crate) fn key(self) -> (u32, u32) {
         (self.address_type(), self.length())
     }
 
     /// The set that has each guarded address together with the name of its interface, unless that is `lo`.
-    pub fn home_set(self) -> &'static str {
+    pub(crate) fn home_set(self) -> &'static str {
         if self == Family::V4 { "home4" } else { "home6" }
     }
 
@@ -181,12 +181,12 @@ impl Family {
 
     /// The protocol number of ICMP, and the type of the error without which a connection can hang: "destination
     /// unreachable" or "packet too big".
-    pub fn icmp(self) -> (u8, u8) {
+    pub(crate) fn icmp(self) -> (u8, u8) {
         if self == Family::V4 { (ICMP, 3) } else { (ICMPV6, 2) }
     }
 
     /// Length of an address in bytes.
-    pub fn length(self) -> u32 {
+    pub(crate) fn length(self) -> u32 {
         match self {
             Family::V4 => 4,
             Family::V6 => 16,
@@ -195,7 +195,7 @@ impl Family {
 }
 
 /// A place in the kernel where chains see packets.
-pub struct Hook {
+pub(crate) struct Hook {
     /// Its chains are named after it.
     pub name: &'static str,
     pub number: u32,
@@ -204,12 +204,12 @@ pub struct Hook {
     pub step: &'static str,
 }
 
-pub const INGRESS: Hook = Hook { name: "ingress", number: 0, priority: -1000, step: INGRESS_STEP };
-pub const EGRESS: Hook = Hook { name: "egress", number: 1, priority: 1000, step: EGRESS_STEP };
-pub const PREROUTING: Hook = Hook { name: "prerouting", number: 0, priority: -1000, step: IP_STEP };
+pub(crate) const INGRESS: Hook = Hook { name: "ingress", number: 0, priority: -1000, step: INGRESS_STEP };
+pub(crate) const EGRESS: Hook = Hook { name: "egress", number: 1, priority: 1000, step: EGRESS_STEP };
+pub(crate) const PREROUTING: Hook = Hook { name: "prerouting", number: 0, priority: -1000, step: IP_STEP };
 
 /// The families in which there is a table with this name. It may be from another layout, or another release.
-pub fn families_with(socket: &mut Socket, name: &str) -> Vec<TableFamily> {
+pub(crate) fn families_with(socket: &mut Socket, name: &str) -> Vec<TableFamily> {
     let is_named = |table: &[u8]| wire::attribute(table, NFTA_TABLE_NAME).and_then(wire::text) == Some(name);
     let has_table = |family: &TableFamily| {
         let tables = socket.list(*family, NFT_MSG_GETTABLE, LIST_STEP, |_| (), is_named);
@@ -220,19 +220,19 @@ pub fn families_with(socket: &mut Socket, name: &str) -> Vec<TableFamily> {
 }
 
 /// Removes the tables of the batch's layout, and those that are there from another one.
-pub fn remove(batch: &mut Batch, socket: &mut Socket) {
+pub(crate) fn remove(batch: &mut Batch, socket: &mut Socket) {
     plain::remove_everywhere(batch, socket, NAME);
     batch.in_each_table(|batch| plain::remove(batch, NAME));
 }
 
-pub fn delete_table(batch: &mut Batch, name: &str) {
+pub(crate) fn delete_table(batch: &mut Batch, name: &str) {
     batch.add(NFT_MSG_DELTABLE, 0, "delete an nftables table", |table| {
         table.text(NFTA_TABLE_NAME, name);
     });
 }
 
 /// Creates the batch's present table, with empty sets and without chains.
-pub fn create(batch: &mut Batch) {
+pub(crate) fn create(batch: &mut Batch) {
     new_table(batch);
     for family in batch.family().address_families() {
         for set in [Set::Guard, Set::Lease, Set::Quiet, Set::Kept, Set::Finish, Set::Await] {
@@ -247,19 +247,19 @@ pub fn create(batch: &mut Batch) {
 }
 
 /// Creates a chain that packets only reach from another chain.
-pub fn new_plain_chain(batch: &mut Batch, name: &str) {
+pub(crate) fn new_plain_chain(batch: &mut Batch, name: &str) {
     new_plain_chain_in(batch, NAME, name);
 }
 
 /// Like [`new_plain_chain`], for another table.
-pub fn new_plain_chain_in(batch: &mut Batch, table: &str, name: &str) {
+pub(crate) fn new_plain_chain_in(batch: &mut Batch, table: &str, name: &str) {
     batch.add(NFT_MSG_NEWCHAIN, NLM_F_CREATE, "create an nftables chain", |chain| {
         chain.text(NFTA_CHAIN_TABLE, table).text(NFTA_CHAIN_NAME, name);
     });
 }
 
 /// What an error message says if the batch's present family is missing.
-pub fn table_step(batch: &Batch) -> &'static str {
+pub(crate) fn table_step(batch: &Batch) -> &'static str {
     if batch.family() == TableFamily::Netdev { TABLE_STEP } else { IP_STEP }
 }
 
@@ -273,7 +273,7 @@ fn new_table(batch: &mut Batch) {
 
 /// What a set contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SetKind {
+pub(crate) enum SetKind {
     /// Elements that time out.
     TimesOut,
     /// At most this many elements, without timeouts. The kernel never resizes such a set, which saves time in many changes.
@@ -288,12 +288,12 @@ pub enum SetKind {
 }
 
 /// Creates a set of the kind [`SetKind::Timer`].
-pub fn new_timer(batch: &mut Batch, table: &str, name: &str) {
+pub(crate) fn new_timer(batch: &mut Batch, table: &str, name: &str) {
     new_set(batch, table, name, (saved::TIMER_KEY_TYPE, 4), SetKind::Timer);
 }
 
 /// Creates a set. The key has nft's number for its type, and a length in bytes.
-pub fn new_set(
+pub(crate) fn new_set(
     batch: &mut Batch,
     table: &str,
     name: &str,
@@ -335,7 +335,7 @@ pub fn new_set(
 }
 
 /// Creates a chain that sees the packets of an interface. `None`: of all, which the family netdev does not allow.
-pub fn new_chain(batch: &mut Batch, table: &str, hook: &Hook, chain: &str, device: Option<&str>) {
+pub(crate) fn new_chain(batch: &mut Batch, table: &str, hook: &Hook, chain: &str, device: Option<&str>) {
     batch.add(NFT_MSG_NEWCHAIN, NLM_F_CREATE, hook.step, |new| {
         new.text(NFTA_CHAIN_TABLE, table).text(NFTA_CHAIN_NAME, chain).text(NFTA_CHAIN_TYPE, "filter").nest(
             NFTA_CHAIN_HOOK,
@@ -352,10 +352,10 @@ pub fn new_chain(batch: &mut Batch, table: &str, hook: &Hook, chain: &str, devic
 
 /// Tells whether the table is still the one that was built. It has the kernel's handles, which are never used again, so
 /// a part that was deleted and created again differs. It also has everything that can be changed in place.
-pub type Fingerprint = Vec<Vec<u8>>;
+pub(crate) type Fingerprint = Vec<Vec<u8>>;
 
 /// Reads the table's fingerprint, which is empty if there is no table. `None`: the table changed meanwhile.
-pub fn fingerprint(socket: &mut Socket) -> Result<Option<Fingerprint>, Refusal> {
+pub(crate) fn fingerprint(socket: &mut Socket) -> Result<Option<Fingerprint>, Refusal> {
     let mut fingerprint = Fingerprint::new();
     for family in families_with(socket, NAME) {
         let Some(tables) = list(socket, family, NFT_MSG_GETTABLE, |_| ())? else { return Ok(None) };
@@ -405,7 +405,7 @@ fn chains_of(
 }
 
 /// Lists the parts of our table of one kind; none if there is no table. `None`: they changed meanwhile.
-pub fn list(
+pub(crate) fn list(
     socket: &mut Socket,
     family: TableFamily,
     kind: u8,

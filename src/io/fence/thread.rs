@@ -111,7 +111,7 @@ impl FenceThread {
 
     /// Lets the fence copy packets and take its best layout, as soon as a thread has tested the kernel. `delay`: time
     /// that a restarted daemon needs to renew its leases.
-    pub fn add_extras(&self, delay: Duration) {
+    pub(crate) fn add_extras(&self, delay: Duration) {
         let Ok(thread) = &self.thread else { return };
         let (commands, counters) = (thread.commands.clone(), self.counters.clone());
         let first = thread.first_features;
@@ -151,7 +151,7 @@ impl FenceThread {
     /// How long the present command has taken so far. Some hundred microseconds are normal. If it takes much longer,
     /// another program keeps the ruleset locked.
     #[must_use]
-    pub fn busy_for(&self, now: Instant) -> Duration {
+    pub(crate) fn busy_for(&self, now: Instant) -> Duration {
         match self.counters.started_at.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             started_at => now.since(Instant::from_micros(started_at)),
@@ -200,7 +200,7 @@ impl FenceThread {
     }
 
     /// See [`Fence::keep`]. Only waits if an end that would be too late must be removed.
-    pub fn extend_all(&self, until: Instant) {
+    pub(crate) fn extend_all(&self, until: Instant) {
         if !self.try_directly(|fence| fence.try_keep(until)) {
             self.queue(None, move |fence| fence.keep(until).map(drop));
         }
@@ -214,13 +214,13 @@ impl FenceThread {
     }
 
     /// See [`Fence::guard`].
-    pub fn guard(&self, fence_entries: Vec<FenceEntry>, present: Vec<IpAddr>) {
+    pub(crate) fn guard(&self, fence_entries: Vec<FenceEntry>, present: Vec<IpAddr>) {
         self.queue(None, move |fence| fence.guard(fence_entries, &present));
     }
 
     /// Removes the entries of these addresses, but lets their existing connections continue, and waits for the result.
     /// Returns true if the fence does that now.
-    pub async fn finish(&self, fence_entries: Vec<FenceEntry>) -> bool {
+    pub(crate) async fn finish(&self, fence_entries: Vec<FenceEntry>) -> bool {
         let (sender, answer) = oneshot::channel();
         let max_wait = self.finish_timeout(&fence_entries);
         if !self.queue(Some(sender), move |fence| fence.finish(&fence_entries)) {
@@ -253,12 +253,12 @@ impl FenceThread {
     }
 
     /// See [`Fence::extend_finish`]. Does not wait.
-    pub fn extend_finish(&self, until: Instant) {
+    pub(crate) fn extend_finish(&self, until: Instant) {
         self.queue(None, move |fence| fence.extend_finish(until));
     }
 
     /// See [`Fence::set_extra_interfaces`].
-    pub fn set_extra_interfaces(&self, interfaces: BTreeSet<u32>) {
+    pub(crate) fn set_extra_interfaces(&self, interfaces: BTreeSet<u32>) {
         self.queue(None, |fence| fence.set_extra_interfaces(interfaces));
     }
 
@@ -271,54 +271,57 @@ impl FenceThread {
     }
 
     /// See [`Fence::set_macs`].
-    pub fn set_macs(&self, macs: Vec<MacAddr>) {
+    pub(crate) fn set_macs(&self, macs: Vec<MacAddr>) {
         self.queue(None, |fence| fence.set_macs(macs));
     }
 
     /// See [`Fence::forget`].
-    pub fn forget(&self, addrs: Vec<IpAddr>) {
+    pub(crate) fn forget(&self, addrs: Vec<IpAddr>) {
         self.queue(None, move |fence| fence.forget(&addrs));
     }
 
     /// Changes another table in the fence's thread, because that may have to wait for the ruleset's lock.
-    pub fn change_other_table(&self, change: impl FnOnce() -> Result<(), FenceError> + Send + 'static) {
+    pub(crate) fn change_other_table(
+        &self,
+        change: impl FnOnce() -> Result<(), FenceError> + Send + 'static,
+    ) {
         self.queue(None, |_| change());
     }
 
     /// See [`Fence::set_balanced`].
-    pub fn set_balanced(&self, ports: Ports) {
+    pub(crate) fn set_balanced(&self, ports: Ports) {
         self.queue(None, |fence| fence.set_balanced(ports));
     }
 
     /// Lets these addresses take no new connections, shortly before they are closed.
-    pub fn quiesce(&self, addrs: Vec<IpAddr>) {
+    pub(crate) fn quiesce(&self, addrs: Vec<IpAddr>) {
         self.queue(None, move |fence| fence.quiet(&addrs));
     }
 
     /// See [`Fence::expect_connections`]. Call this before [`FenceThread::open`], which waits for both.
-    pub fn expect_connections(&self, addrs: Vec<IpAddr>) {
+    pub(crate) fn expect_connections(&self, addrs: Vec<IpAddr>) {
         self.queue(None, move |fence| fence.expect_connections(&addrs));
     }
 
     /// See [`Fence::hold_resets`]. Call this before [`FenceThread::open`], which waits for both.
-    pub fn hold_resets(&self, ends: Vec<(IpAddr, Instant)>) {
+    pub(crate) fn hold_resets(&self, ends: Vec<(IpAddr, Instant)>) {
         self.queue(None, move |fence| fence.hold_resets(&ends));
     }
 
     /// See [`Fence::copy_packets`]. Call this before [`FenceThread::open`], which waits for both.
-    pub fn copy_packets(&self, pairs: Vec<(IpAddr, (IpAddr, Instant))>) {
+    pub(crate) fn copy_packets(&self, pairs: Vec<(IpAddr, (IpAddr, Instant))>) {
         self.queue(None, move |fence| fence.copy_packets(&pairs));
     }
 
     /// Removes the entries of these addresses, so that all their packets are dropped. If that fails, they end with the
     /// lease.
-    pub fn close(&self, addrs: Vec<IpAddr>) {
+    pub(crate) fn close(&self, addrs: Vec<IpAddr>) {
         self.queue(None, move |fence| fence.close(&addrs));
     }
 
     /// Does the same, and waits for the result. Returns true if all
     /// their packets are dropped now.
-    pub async fn silence(&self, addrs: Vec<IpAddr>) -> bool {
+    pub(crate) async fn silence(&self, addrs: Vec<IpAddr>) -> bool {
         let (sender, answer) = oneshot::channel();
         let max_wait = timeout_for(addrs.len());
         self.queue(Some(sender), move |fence| fence.close(&addrs))
@@ -326,7 +329,7 @@ impl FenceThread {
     }
 
     /// See [`Fence::release`].
-    pub fn release(&self, addrs: Vec<IpAddr>) {
+    pub(crate) fn release(&self, addrs: Vec<IpAddr>) {
         self.queue(None, move |fence| fence.release(&addrs));
     }
 
@@ -357,7 +360,7 @@ impl FenceThread {
     }
 
     /// Ends the thread, and leaves the fence to the next incarnation.
-    pub fn leave(self) {
+    pub(crate) fn leave(self) {
         if let Some(Err(error)) = self.end().map(Fence::leave) {
             tracing::warn!("fence: {error}");
         }

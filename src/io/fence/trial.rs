@@ -10,14 +10,14 @@ use crate::io::sys::netlink::LOOPBACK;
 use rustix::io::Errno;
 
 /// The table in which features are tried. The same transaction deletes it.
-pub const TABLE: &str = "haclusterd-trial";
-pub const CHAIN: &str = "trial";
+pub(crate) const TABLE: &str = "haclusterd-trial";
+pub(crate) const CHAIN: &str = "trial";
 
 /// Tests what a layout needs, and its [`Features`].
 ///
 /// # Errors
 /// If the kernel cannot have this layout.
-pub fn test_layout(socket: &mut Socket, layout: Layout) -> Result<Features, FenceError> {
+pub(crate) fn test_layout(socket: &mut Socket, layout: Layout) -> Result<Features, FenceError> {
     let local = |list: &mut Bytes, _| rules::require_local(list, rules::DESTINATION);
     let change = rules::limit_to_one_hop;
     // A restarted daemon is in a hurry, and most kernels have both.
@@ -37,7 +37,7 @@ pub fn test_layout(socket: &mut Socket, layout: Layout) -> Result<Features, Fenc
 }
 
 /// Tries a rule in each table of the layout that sees IP packets. `rule` gets an address family that the table sees.
-pub fn try_rule(
+pub(crate) fn try_rule(
     socket: &mut Socket,
     layout: Layout,
     rule: impl Fn(&mut Bytes, Family),
@@ -54,7 +54,7 @@ pub fn try_rule(
 }
 
 /// The kernel refuses the transaction if it lacks something that `fill` adds.
-pub fn try_table(
+pub(crate) fn try_table(
     socket: &mut Socket,
     family: TableFamily,
     fill: impl FnOnce(&mut Batch),

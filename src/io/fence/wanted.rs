@@ -13,7 +13,7 @@ use std::time::Duration;
 const GUARD_RENEWAL_AGE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
-pub struct Wanted {
+pub(crate) struct Wanted {
     guarded: HashMap<IpAddr, Guarded>,
     /// Until when this host may finish connections.
     finish_end: Option<Instant>,
@@ -28,7 +28,7 @@ pub struct Wanted {
 
 /// What a command requests for its addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Request {
+pub(crate) enum Request {
     /// An entry with its own end.
     OwnEnd,
     /// An entry with the common end, unless the address follows a virtual router.
@@ -58,7 +58,7 @@ struct Guarded {
 
 /// Which packets of a guarded address pass.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Access {
+pub(crate) enum Access {
     #[default]
     Closed,
     /// Those of existing connections: the address is in the set `finish`.
@@ -110,7 +110,7 @@ impl Wanted {
     ///
     /// # Errors
     /// If there would be too many addresses. Then none of them is recorded.
-    pub fn record(
+    pub(crate) fn record(
         &mut self,
         entries: &[FenceEntry],
         request: Request,
@@ -147,7 +147,7 @@ impl Wanted {
     }
 
     /// Whether these entries can get the common end without shortening any lease by more than a tenth.
-    pub fn can_share_end(&self, entries: &[FenceEntry], now: Instant) -> bool {
+    pub(crate) fn can_share_end(&self, entries: &[FenceEntry], now: Instant) -> bool {
         let mut leases: HashMap<IpAddr, Instant> = self
             .guarded
             .iter()
@@ -161,7 +161,7 @@ impl Wanted {
 
     /// Gives all open entries this common end, except those of virtual routers. Returns the addresses that are not
     /// closed. A closed one must not be sent again, because that would extend its guard.
-    pub fn keep(&mut self, until: Instant, now: Instant) -> Vec<IpAddr> {
+    pub(crate) fn keep(&mut self, until: Instant, now: Instant) -> Vec<IpAddr> {
         for guarded in self.guarded.values_mut().filter(|guarded| !guarded.follows_router) {
             if guarded.common_until().is_some() || guarded.until() > Some(now) {
                 guarded.set(Access::Common(until), now);
@@ -172,7 +172,7 @@ impl Wanted {
     }
 
     /// Records that these addresses have no entry.
-    pub fn close(&mut self, addrs: &[IpAddr], now: Instant) {
+    pub(crate) fn close(&mut self, addrs: &[IpAddr], now: Instant) {
         for addr in addrs {
             let Some(guarded) = self.guarded.get_mut(addr) else { continue };
             guarded.request(Access::Closed, now);
@@ -180,7 +180,7 @@ impl Wanted {
     }
 
     /// Sets the time for finishing connections. Returns false if this host finishes none.
-    pub fn extend_finish(&mut self, until: Instant) -> bool {
+    pub(crate) fn extend_finish(&mut self, until: Instant) -> bool {
         let is_finishing = self.finishing_interfaces().next().is_some();
         if is_finishing {
             self.finish_end = Some(until);
@@ -189,20 +189,20 @@ impl Wanted {
     }
 
     /// Stops guarding these addresses. Returns those that were guarded.
-    pub fn forget(&mut self, addrs: &[IpAddr]) -> Vec<IpAddr> {
+    pub(crate) fn forget(&mut self, addrs: &[IpAddr]) -> Vec<IpAddr> {
         addrs.iter().copied().filter(|addr| self.guarded.remove(addr).is_some()).collect()
     }
 
     /// Forgets addresses that nobody has guarded for [`GUARD_TTL`]. They are no longer VIPs, so an operator may use
     /// them.
-    pub fn forget_expired(&mut self, now: Instant) {
+    pub(crate) fn forget_expired(&mut self, now: Instant) {
         self.guarded.retain(|_, guarded| {
             guarded.is_lasting || guarded.until().is_some() || now.since(guarded.requested_at) < GUARD_TTL
         });
     }
 
     /// Expects lists of connections for these addresses, each until its end. Returns those that may be in the kernel's set already.
-    pub fn await_lists(&mut self, ends: &BTreeMap<IpAddr, Instant>, now: Instant) -> Vec<IpAddr> {
+    pub(crate) fn await_lists(&mut self, ends: &BTreeMap<IpAddr, Instant>, now: Instant) -> Vec<IpAddr> {
         // The kernel may keep an address a little longer.
         self.awaited.retain(|_, end| *end + AWAIT_TTL > now);
         let listed = ends.keys().copied().filter(|addr| self.awaited.contains_key(addr)).collect();
@@ -211,44 +211,44 @@ impl Wanted {
     }
 
     /// Until when a list of connections is expected for the address. That may be in the past.
-    pub fn awaited_until(&self, addr: &IpAddr) -> Instant {
+    pub(crate) fn awaited_until(&self, addr: &IpAddr) -> Instant {
         self.awaited.get(addr).copied().unwrap_or_default()
     }
 
     /// Expects lists of connections for all addresses that have an entry, at least until then.
-    pub fn await_all_lists(&mut self, until: Instant) {
+    pub(crate) fn await_all_lists(&mut self, until: Instant) {
         let open = self.guarded.iter().filter(|(_, guarded)| guarded.until().is_some());
         let open: Vec<_> = open.map(|(addr, _)| (*addr, until.max(self.awaited_until(addr)))).collect();
         self.awaited.extend(open);
     }
 
     /// The addresses for which lists of connections are expected, each with the remaining time.
-    pub fn awaited(&self, now: Instant) -> Vec<(IpAddr, Duration)> {
+    pub(crate) fn awaited(&self, now: Instant) -> Vec<(IpAddr, Duration)> {
         self.awaited.iter().filter_map(|(addr, end)| Some((*addr, remaining(Some(*end), now)?))).collect()
     }
 
     /// How long the kernel must guard the address if the daemon does nothing more.
-    pub fn guard_time(&self, addr: &IpAddr) -> Duration {
+    pub(crate) fn guard_time(&self, addr: &IpAddr) -> Duration {
         let is_lasting = self.guarded.get(addr).is_some_and(|guarded| guarded.is_lasting);
         if is_lasting { LONG_LIFETIME + GUARD_TTL } else { GUARD_TTL }
     }
 
     /// All guarded addresses.
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.guarded.keys().copied()
     }
 
     /// The index of the address's interface. `None`: the address is not guarded.
-    pub fn interface_of(&self, addr: &IpAddr) -> Option<u32> {
+    pub(crate) fn interface_of(&self, addr: &IpAddr) -> Option<u32> {
         self.guarded.get(addr).map(|guarded| guarded.ifindex)
     }
 
-    pub fn access(&self, addr: &IpAddr) -> Access {
+    pub(crate) fn access(&self, addr: &IpAddr) -> Access {
         self.guarded.get(addr).map_or(Access::Closed, |guarded| guarded.access)
     }
 
     /// The end that the kernel must have. `None`: no address needs it.
-    pub fn end(&self, renewal: Renewal) -> Option<Instant> {
+    pub(crate) fn end(&self, renewal: Renewal) -> Option<Instant> {
         match renewal {
             Renewal::Common => self.guarded.values().filter_map(Guarded::common_until).min(),
             Renewal::Finish => self.finish_end,
@@ -256,18 +256,18 @@ impl Wanted {
     }
 
     /// When the last entry ends. `None`: there is none.
-    pub fn last_end(&self) -> Option<Instant> {
+    pub(crate) fn last_end(&self) -> Option<Instant> {
         self.guarded.values().filter_map(Guarded::until).max()
     }
 
     /// The time for which the shortest entry was opened. Zero: there is none.
-    pub fn shortest_entry(&self) -> Duration {
+    pub(crate) fn shortest_entry(&self) -> Duration {
         let open = self.guarded.values().filter(|guarded| guarded.until().is_some());
         open.map(|guarded| guarded.opened_for).min().unwrap_or_default()
     }
 
     /// The interfaces that the fence must cover.
-    pub fn interfaces(&self) -> BTreeSet<u32> {
+    pub(crate) fn interfaces(&self) -> BTreeSet<u32> {
         let mut interfaces: BTreeSet<_> = self.guarded.values().map(|guarded| guarded.ifindex).collect();
         if !interfaces.is_empty() {
             interfaces.extend(&self.extra_interfaces);
@@ -276,7 +276,7 @@ impl Wanted {
     }
 
     /// The interface of each address whose connections this host finishes.
-    pub fn finishing_interfaces(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn finishing_interfaces(&self) -> impl Iterator<Item = u32> {
         self.guarded
             .values()
             .filter(|guarded| guarded.access == Access::Finishing)
@@ -284,33 +284,33 @@ impl Wanted {
     }
 
     /// Selects the addresses whose elements must be sent.
-    pub fn unsent(&self, addrs: &[IpAddr]) -> Vec<IpAddr> {
+    pub(crate) fn unsent(&self, addrs: &[IpAddr]) -> Vec<IpAddr> {
         let is_unsent =
             |addr: &IpAddr| self.guarded.get(addr).is_some_and(|guarded| guarded.sent_at.is_none());
         addrs.iter().copied().filter(is_unsent).collect()
     }
 
-    pub fn mark_sent(&mut self, addrs: &[IpAddr], now: Instant) {
+    pub(crate) fn mark_sent(&mut self, addrs: &[IpAddr], now: Instant) {
         for addr in addrs {
             self.guarded.entry(*addr).and_modify(|guarded| guarded.sent_at = Some(now));
         }
     }
 
-    pub fn mark_all_unsent(&mut self) {
+    pub(crate) fn mark_all_unsent(&mut self) {
         for guarded in self.guarded.values_mut() {
             guarded.sent_at = None;
         }
     }
 
     /// Records that the whole table was sent. That is slow, so entries with their own end must be sent again.
-    pub fn mark_built(&mut self, now: Instant) {
+    pub(crate) fn mark_built(&mut self, now: Instant) {
         for guarded in self.guarded.values_mut() {
             guarded.sent_at = if matches!(guarded.access, Access::Own(_)) { None } else { Some(now) };
         }
     }
 
     /// Panics unless these addresses were sent, and the kernel's `common_end` is within their leases.
-    pub fn assert_sent(&self, addrs: &[IpAddr], common_end: Option<Instant>) {
+    pub(crate) fn assert_sent(&self, addrs: &[IpAddr], common_end: Option<Instant>) {
         for guarded in addrs.iter().filter_map(|addr| self.guarded.get(addr)) {
             assert!(guarded.sent_at.is_some(), "H3, H5: the kernel has confirmed {guarded:?}");
             let is_in_time = guarded.common_until().is_none_or(|until| common_end <= Some(until));

@@ -9,9 +9,9 @@
 //! ```
 
 use super::table::Family;
-pub use crate::io::sys::netlink::attributes::{Bytes, attribute, attributes, octets, text};
+pub(crate) use crate::io::sys::netlink::attributes::{Bytes, attribute, attributes, octets, text};
 use crate::io::sys::netlink::blocking::Requests;
-pub use crate::io::sys::netlink::blocking::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
+pub(crate) use crate::io::sys::netlink::blocking::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
 use std::net::IpAddr;
 
 // The kernel's names and numbers.
@@ -24,7 +24,7 @@ const NFPROTO_UNSPEC: u8 = 0;
 
 /// The family of a table, with the kernel's number for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TableFamily {
+pub(crate) enum TableFamily {
     Inet = 1,
     Ip = 2,
     Arp = 3,
@@ -33,20 +33,20 @@ pub enum TableFamily {
 }
 
 impl TableFamily {
-    pub const ALL: [TableFamily; 5] =
+    pub(crate) const ALL: [TableFamily; 5] =
         [TableFamily::Netdev, TableFamily::Ip, TableFamily::Ip6, TableFamily::Arp, TableFamily::Inet];
 
     /// The families of the addresses in the packets that such a table sees.
-    pub fn address_families(self) -> impl Iterator<Item = Family> {
+    pub(crate) fn address_families(self) -> impl Iterator<Item = Family> {
         Family::BOTH.into_iter().filter(move |family| self.sees(*family))
     }
 
     /// Whether such a table sees frames of any protocol, so that each rule must test the ethertype.
-    pub fn sees_all_ethertypes(self) -> bool {
+    pub(crate) fn sees_all_ethertypes(self) -> bool {
         self == TableFamily::Netdev
     }
 
-    pub fn sees(self, family: Family) -> bool {
+    pub(crate) fn sees(self, family: Family) -> bool {
         match self {
             TableFamily::Netdev | TableFamily::Inet => true,
             TableFamily::Ip | TableFamily::Arp => family == Family::V4,
@@ -62,14 +62,14 @@ impl From<Family> for TableFamily {
 }
 
 /// Length of the header that messages of netfilter have before their attributes.
-pub const FAMILY_HEADER_LENGTH: usize = 4;
+pub(crate) const FAMILY_HEADER_LENGTH: usize = 4;
 
 fn nf_tables(kind: u8) -> u16 {
     NFNL_SUBSYS_NFTABLES << 8 | u16::from(kind)
 }
 
 /// Adds a message about tables of a family.
-pub fn add(
+pub(crate) fn add(
     requests: &mut Requests,
     family: TableFamily,
     kind: u8,
@@ -94,11 +94,11 @@ fn add_boundary(requests: &mut Requests, kind: u16, generation: Option<u32>) {
 }
 
 /// The step that the kernel refuses if the process lacks the necessary capability.
-pub const BEGIN_STEP: &str = "begin a transaction";
+pub(crate) const BEGIN_STEP: &str = "begin a transaction";
 
 /// An nftables transaction. The kernel carries out all of its messages or none.
 #[derive(Debug)]
-pub struct Batch {
+pub(crate) struct Batch {
     requests: Requests,
     /// What each message does, in words that can follow "the kernel refused to".
     steps: Vec<&'static str>,
@@ -111,45 +111,45 @@ pub struct Batch {
 impl Batch {
     /// Begins a transaction. `generation`: the kernel refuses the transaction with `ERESTART` if the ruleset
     /// has another generation. `None`: any generation.
-    pub fn begin(generation: Option<u32>) -> Batch {
+    pub(crate) fn begin(generation: Option<u32>) -> Batch {
         let mut requests = Requests::default();
         add_boundary(&mut requests, NFNL_MSG_BATCH_BEGIN, generation);
         Batch { requests, steps: vec![BEGIN_STEP], family: TableFamily::Netdev, families: &[] }
     }
 
     /// Like [`Batch::begin`], for changes of tables with the same name in these families.
-    pub fn for_tables(generation: Option<u32>, families: &'static [TableFamily]) -> Batch {
+    pub(crate) fn for_tables(generation: Option<u32>, families: &'static [TableFamily]) -> Batch {
         Batch { families, ..Batch::begin(generation) }
     }
 
     /// Calls `fill` for each of these tables.
-    pub fn in_each_table(&mut self, fill: impl Fn(&mut Batch)) {
+    pub(crate) fn in_each_table(&mut self, fill: impl Fn(&mut Batch)) {
         for family in self.families {
             self.in_family(*family, &fill);
         }
     }
 
     /// Calls `fill` for each of these tables that sees addresses of this family.
-    pub fn in_each_table_for(&mut self, family: Family, fill: impl Fn(&mut Batch)) {
+    pub(crate) fn in_each_table_for(&mut self, family: Family, fill: impl Fn(&mut Batch)) {
         for table in self.families.iter().filter(|table| table.sees(family)) {
             self.in_family(*table, &fill);
         }
     }
 
     /// The family of the tables in the next messages.
-    pub fn family(&self) -> TableFamily {
+    pub(crate) fn family(&self) -> TableFamily {
         self.family
     }
 
     /// Lets the messages that `fill` adds be about tables of this family, instead of netdev.
-    pub fn in_family(&mut self, family: TableFamily, fill: impl FnOnce(&mut Batch)) {
+    pub(crate) fn in_family(&mut self, family: TableFamily, fill: impl FnOnce(&mut Batch)) {
         let before = std::mem::replace(&mut self.family, family);
         fill(self);
         self.family = before;
     }
 
     /// Adds a message. `step`: what it does, in words that can follow "the kernel refused to".
-    pub fn add(&mut self, kind: u8, flags: u16, step: &'static str, fill: impl FnOnce(&mut Bytes)) {
+    pub(crate) fn add(&mut self, kind: u8, flags: u16, step: &'static str, fill: impl FnOnce(&mut Bytes)) {
         add(&mut self.requests, self.family, kind, flags, fill);
         self.steps.push(step);
     }
@@ -157,24 +157,24 @@ impl Batch {
     /// Completes the transaction. Returns its messages, and the step of each except the end. The last step
     /// requests an acknowledgement, which stands for the whole transaction. The end itself is only acknowledged
     /// since Linux 6.10.
-    pub fn seal(mut self) -> (Requests, Vec<&'static str>) {
+    pub(crate) fn seal(mut self) -> (Requests, Vec<&'static str>) {
         self.requests.acknowledge_last();
         add_boundary(&mut self.requests, NFNL_MSG_BATCH_END, None);
         (self.requests, self.steps)
     }
 
     /// Number of messages.
-    pub fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         self.steps.len() as u32 - 1
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
 /// The address as the kernel has it in packets and sets.
-pub fn address_bytes(addr: IpAddr) -> Vec<u8> {
+pub(crate) fn address_bytes(addr: IpAddr) -> Vec<u8> {
     match addr {
         IpAddr::V4(addr) => addr.octets().into(),
         IpAddr::V6(addr) => addr.octets().into(),

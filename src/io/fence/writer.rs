@@ -26,7 +26,7 @@ const MAX_ENDS_PER_TRANSACTION: usize = 8;
 const MAX_ADDRESSES_PER_TRANSACTION: usize = 128;
 
 #[derive(Debug)]
-pub struct Writer {
+pub(crate) struct Writer {
     ruleset: Ruleset,
     features: Features,
     /// Extends the common end without a transaction. `None`: not possible here.
@@ -42,7 +42,7 @@ pub struct Writer {
 
 impl Writer {
     /// `leases`: the durations of the leases for which entries are opened.
-    pub fn new(socket: Socket, features: Features, leases: &[Duration]) -> Writer {
+    pub(crate) fn new(socket: Socket, features: Features, leases: &[Duration]) -> Writer {
         let renewals = Renewals::open(leases).ok();
         Writer {
             ruleset: Ruleset::new(socket),
@@ -55,34 +55,38 @@ impl Writer {
         }
     }
 
-    pub fn features(&self) -> Features {
+    pub(crate) fn features(&self) -> Features {
         self.features
     }
 
     /// How often the table was built because another program had changed or removed it.
-    pub fn repairs(&self) -> u64 {
+    pub(crate) fn repairs(&self) -> u64 {
         self.repairs
     }
 
     /// See [`Ruleset::socket`].
-    pub fn socket(&mut self) -> &mut Socket {
+    pub(crate) fn socket(&mut self) -> &mut Socket {
         self.ruleset.socket()
     }
 
     /// Whether the table sees the packets of these interfaces. False if one has no chains yet, or was renamed.
-    pub fn covers(&self, devices: &BTreeMap<u32, String>) -> bool {
+    pub(crate) fn covers(&self, devices: &BTreeMap<u32, String>) -> bool {
         !self.features.layout.tables().names_interfaces()
             || devices.iter().all(|(ifindex, name)| self.devices.get(ifindex) == Some(name))
     }
 
     /// Builds the table if the interfaces that need chains have changed.
-    pub fn update_interfaces(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
+    pub(crate) fn update_interfaces(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
         let devices = wanted_devices(wanted, self.features.layout, self.socket());
         if devices == self.devices { Ok(()) } else { self.rebuild(wanted) }
     }
 
     /// Builds the table with other features. If the kernel refuses that, the present ones stay.
-    pub fn change_features(&mut self, wanted: &mut Wanted, features: Features) -> Result<(), FenceError> {
+    pub(crate) fn change_features(
+        &mut self,
+        wanted: &mut Wanted,
+        features: Features,
+    ) -> Result<(), FenceError> {
         let before = std::mem::replace(&mut self.features, features);
         let outcome = self.rebuild(wanted);
         if let Err(FenceError::Refused { .. } | FenceError::Unsupported { .. }) = outcome {
@@ -94,7 +98,7 @@ impl Writer {
 
     /// Sends an end and the changes of these addresses. Builds the table instead if it lacks chains, or if
     /// another program has changed or removed it. Returns true in the latter case.
-    pub fn send(
+    pub(crate) fn send(
         &mut self,
         wanted: &mut Wanted,
         has_chains: bool,
@@ -121,7 +125,7 @@ impl Writer {
 
     /// Sends the common end with a frame, unless the kernel has it already. Returns false if that is not
     /// possible, or if another program may have changed the ruleset.
-    pub fn try_common_end(&mut self, wanted: &Wanted) -> bool {
+    pub(crate) fn try_common_end(&mut self, wanted: &Wanted) -> bool {
         let end = wanted.end(Renewal::Common);
         if end.is_none() || end != self.common_end {
             let now = clock::now();
@@ -169,7 +173,7 @@ impl Writer {
 
     /// Sends the changes of these addresses, in transactions that are small enough to be quick. If one fails, the
     /// others are still sent.
-    pub fn write(&mut self, wanted: &mut Wanted, addrs: &[IpAddr]) -> Result<(), FenceError> {
+    pub(crate) fn write(&mut self, wanted: &mut Wanted, addrs: &[IpAddr]) -> Result<(), FenceError> {
         let (own, others): (Vec<_>, Vec<_>) =
             wanted.unsent(addrs).into_iter().partition(|addr| matches!(wanted.access(addr), Access::Own(_)));
 
@@ -212,12 +216,12 @@ impl Writer {
     }
 
     /// Makes a transaction that contains no end of a lease.
-    pub fn commit(&mut self, fill: impl Fn(&mut Batch)) -> Result<(), Refusal> {
+    pub(crate) fn commit(&mut self, fill: impl Fn(&mut Batch)) -> Result<(), Refusal> {
         self.ruleset.commit(self.features.layout, |batch, _| fill(batch))
     }
 
     /// Builds the table again if another program has changed or removed it. Returns true in that case.
-    pub fn repair(&mut self, wanted: &mut Wanted) -> Result<bool, FenceError> {
+    pub(crate) fn repair(&mut self, wanted: &mut Wanted) -> Result<bool, FenceError> {
         let repairs = self.repairs;
         // A witness needs no table, and must leave that of another cluster's daemon alone.
         let is_needed = wanted.expects_addresses || wanted.addresses().next().is_some();
@@ -247,14 +251,14 @@ impl Writer {
     }
 
     /// Like [`Writer::build`], but first looks for changes by other programs, which the new table would hide.
-    pub fn rebuild(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
+    pub(crate) fn rebuild(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
         // A table that cannot be read is replaced too.
         let _ = self.is_intact(wanted);
         self.build(wanted)
     }
 
     /// Replaces the whole table, or creates it.
-    pub fn build(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
+    pub(crate) fn build(&mut self, wanted: &mut Wanted) -> Result<(), FenceError> {
         let now = clock::now();
         wanted.forget_expired(now);
         let all: Vec<_> = wanted.addresses().collect();
@@ -301,7 +305,7 @@ impl Writer {
     }
 
     /// Removes the table. `fill` adds further changes to that transaction.
-    pub fn remove_and(mut self, fill: impl FnOnce(&mut Batch)) -> Result<(), Refusal> {
+    pub(crate) fn remove_and(mut self, fill: impl FnOnce(&mut Batch)) -> Result<(), Refusal> {
         self.ruleset.remove_and(self.features.layout, |batch, _| fill(batch))
     }
 }
@@ -316,7 +320,7 @@ fn wanted_devices(wanted: &Wanted, layout: Layout, socket: &Socket) -> BTreeMap<
 }
 
 /// Each of these addresses that is guarded, with its interface. The element for an earlier interface is left to time out.
-pub fn homes(socket: &Socket, wanted: &Wanted, addrs: &[IpAddr]) -> Vec<Home> {
+pub(crate) fn homes(socket: &Socket, wanted: &Wanted, addrs: &[IpAddr]) -> Vec<Home> {
     let mut devices = present(socket, addrs.iter().filter_map(|addr| wanted.interface_of(addr)));
     // The packets of a VIP on `lo` leave by any interface, like those that this host routes for the owner.
     devices.remove(&LOOPBACK);

@@ -81,7 +81,7 @@ pub(crate) enum Command {
 /// Sends commands to the threads. They end when this is dropped, but the kernel continues to forward packets: the daemon may
 /// only be restarting.
 #[derive(Debug)]
-pub struct ConnectionThread {
+pub(crate) struct ConnectionThread {
     commands: SyncSender<Command>,
     /// The addresses whose connections are reset, and the ports that are spared.
     resets: SyncSender<(BTreeSet<IpAddr>, Ports)>,
@@ -93,7 +93,7 @@ impl ConnectionThread {
     /// `report` gets each [`Input::Connections`](crate::engine::Input::Connections). It must not block.
     /// `is_slow`: only share connections that are older than 10 s.
     #[must_use]
-    pub fn start(report: Inputs, is_slow: bool) -> ConnectionThread {
+    pub(crate) fn start(report: Inputs, is_slow: bool) -> ConnectionThread {
         let (commands, received) = sync_channel(MAX_QUEUED_COMMANDS);
         let (resets, to_reset) = sync_channel(1);
         let balanced: Arc<ArcSwap<Balanced>> = Arc::default();
@@ -127,7 +127,7 @@ impl ConnectionThread {
     }
 
     /// Says whether this host has services, and for which ports it stays a real server.
-    pub fn set_balanced(&self, has_services: bool, spared: Ports) {
+    pub(crate) fn set_balanced(&self, has_services: bool, spared: Ports) {
         let is_balanced = has_services && ipvs::is_available();
         self.balanced.store(Arc::new(if is_balanced {
             Balanced { has_services, spared }
@@ -148,12 +148,12 @@ impl ConnectionThread {
     /// Resets all connections with these addresses. Returns false if there are so many that a thread still works on it. The addresses must
     /// stay until then, because an address that has been removed can send no resets.
     /// Connections that this host has as a real server continue.
-    pub fn reset(&self, addrs: BTreeSet<IpAddr>) -> bool {
+    pub(crate) fn reset(&self, addrs: BTreeSet<IpAddr>) -> bool {
         self.reset_except(addrs, self.balanced.load().spared.clone())
     }
 
     /// Like [`ConnectionThread::reset`], but also for the connections that this host has as a real server.
-    pub fn reset_all(&self, addrs: BTreeSet<IpAddr>) -> bool {
+    pub(crate) fn reset_all(&self, addrs: BTreeSet<IpAddr>) -> bool {
         self.reset_except(addrs, Ports::default())
     }
 
@@ -174,7 +174,7 @@ impl ConnectionThread {
 }
 
 /// See `Command::ResetOwn`.
-pub fn reset_own(addrs: &BTreeSet<IpAddr>) {
+pub(crate) fn reset_own(addrs: &BTreeSet<IpAddr>) {
     let is_own = |one: &Connection, _| addrs.contains(&one.client.ip()) && addrs.contains(&one.server.ip());
     if let Err(error) = sockets::reset_among(addrs, is_own) {
         tracing::warn!("this host's own connections cannot be reset, so they may wait in vain: {error}");
@@ -182,6 +182,6 @@ pub fn reset_own(addrs: &BTreeSet<IpAddr>) {
 }
 
 /// Has the kernel stop forwarding packets. Call this after the thread has ended, if this node owns nothing any longer.
-pub fn remove_table() {
+pub(crate) fn remove_table() {
     Forwarder::default().remove();
 }

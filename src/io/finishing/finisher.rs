@@ -46,7 +46,7 @@ pub(crate) struct Finisher {
 }
 
 impl Finisher {
-    pub fn new(inputs: Inputs, config: &Config) -> Finisher {
+    pub(crate) fn new(inputs: Inputs, config: &Config) -> Finisher {
         let finisher = Finisher {
             connections: ConnectionThread::start(inputs, !config.node.track_connections),
             loopback_arp: LoopbackArp::default(),
@@ -64,23 +64,23 @@ impl Finisher {
     }
 
     /// See [`LoopbackArp::start`].
-    pub fn manage_arp_ignore(&mut self, state_dir: &Path) {
+    pub(crate) fn manage_arp_ignore(&mut self, state_dir: &Path) {
         self.loopback_arp = LoopbackArp::start(state_dir);
     }
 
     /// Ends the threads, once this host has no VIP left.
-    pub fn close(mut self) {
+    pub(crate) fn close(mut self) {
         self.loopback_arp.restore(BTreeSet::new());
     }
 
-    pub fn reconfigure(&self, config: &Config) {
+    pub(crate) fn reconfigure(&self, config: &Config) {
         self.connections.forget_hung();
         self.connections.send(Command::Reconfigure(FinishPorts::new(config)));
     }
 
     /// Performs the batch's resets. Takes the VIPs that must stay meanwhile out of its removals. Returns the
     /// engine's inputs that result.
-    pub async fn reset(
+    pub(crate) async fn reset(
         &mut self,
         batch: &mut Batch,
         installer: &mut Installer,
@@ -149,14 +149,14 @@ impl Finisher {
     }
 
     /// Whether a VIP stays on this host until its connections are reset.
-    pub fn is_resetting(&self) -> bool {
+    pub(crate) fn is_resetting(&self) -> bool {
         let now = clock::now();
         self.resetting.values().any(|since| now.since(*since) < RESET_TIMEOUT)
     }
 
     /// Removes the addresses of these VIPs, and stops reporting their connections. Returns the engine's inputs
     /// that result.
-    pub async fn remove(
+    pub(crate) async fn remove(
         &mut self,
         ids: &[VipId],
         installer: &mut Installer,
@@ -186,7 +186,7 @@ impl Finisher {
     /// Has the fence let only the connections of these VIPs continue, until the given times. If this host cannot
     /// finish those of a VIP, resets them and removes the addresses. Returns the engine's inputs that result.
     /// [`Finisher::move_addresses`] does the rest.
-    pub async fn finish(
+    pub(crate) async fn finish(
         &mut self,
         finishes: &[(VipId, Instant)],
         installer: &mut Installer,
@@ -237,7 +237,7 @@ impl Finisher {
 
     /// Like [`Finisher::finish`], for VIPs whose addresses were removed. If this host cannot finish the connections, it resets them
     /// and reports none.
-    pub async fn finish_kept(
+    pub(crate) async fn finish_kept(
         &mut self,
         kept: &[(VipId, Instant)],
         installer: &mut Installer,
@@ -276,7 +276,7 @@ impl Finisher {
     /// Moves the addresses of VIPs whose connections this host finishes to the loopback interface, where it does
     /// not answer for them. Their next owner need not wait for that, because the fence already drops everything
     /// else. Returns the engine's inputs that result.
-    pub async fn move_addresses(
+    pub(crate) async fn move_addresses(
         &mut self,
         installer: &mut Installer,
         interfaces: &mut Interfaces,
@@ -350,7 +350,7 @@ impl Finisher {
     }
 
     /// Ends the finishing of these VIPs. Returns those that must still be removed.
-    pub fn end(&mut self, mut ids: Vec<VipId>) -> Vec<VipId> {
+    pub(crate) fn end(&mut self, mut ids: Vec<VipId>) -> Vec<VipId> {
         for id in ids.extract_if(.., |id| self.unused.remove(id)) {
             self.connections.send(Command::End(id));
         }
@@ -375,13 +375,13 @@ impl Finisher {
     }
 
     /// Lets this host finish connections until then.
-    pub fn extend(&mut self, until: Instant, installer: &Installer) {
+    pub(crate) fn extend(&mut self, until: Instant, installer: &Installer) {
         self.until = until;
         installer.fence.extend_finish(until);
     }
 
     /// This node owns the VIP, so its addresses must not move to the loopback interface.
-    pub fn cancel_move(&mut self, id: VipId) {
+    pub(crate) fn cancel_move(&mut self, id: VipId) {
         if self.to_move.remove(&id).is_some() || self.unused.remove(&id) {
             self.connections.send(Command::End(id));
         }
@@ -389,7 +389,7 @@ impl Finisher {
 
     /// Forgets the VIPs that have left the loopback interface. After the last one, lets the kernel answer ARP
     /// requests as before.
-    pub fn forget_ended(&mut self, installer: &Installer, interfaces: &Interfaces) {
+    pub(crate) fn forget_ended(&mut self, installer: &Installer, interfaces: &Interfaces) {
         for id in self.moved.iter().filter(|id| installer.is_served(**id)) {
             self.connections.send(Command::End(*id));
         }
@@ -401,7 +401,7 @@ impl Finisher {
     }
 
     /// Reports the connections that this host has as a real server of the VIP, until they have ended.
-    pub fn drain(&self, id: VipId, interfaces: &Interfaces) {
+    pub(crate) fn drain(&self, id: VipId, interfaces: &Interfaces) {
         if let Some(vip) = interfaces.vip(id) {
             let next_hops = interfaces.next_hops(vip).unwrap_or_default();
             self.connections.send(Command::Drain { vip: id, addrs: vip.ips().collect(), next_hops });
@@ -409,12 +409,12 @@ impl Finisher {
     }
 
     /// Stores connections that another node has with its VIP.
-    pub fn store(&self, owner: NodeId, report: Connections, interfaces: &Interfaces) {
+    pub(crate) fn store(&self, owner: NodeId, report: Connections, interfaces: &Interfaces) {
         self.connections.send(Command::Store(owner, only_of_vip(report, interfaces)));
     }
 
     /// Forwards the packets of the connections that the node `to` finishes.
-    pub fn forward(&self, to: NodeId, report: Connections, interfaces: &Interfaces) {
+    pub(crate) fn forward(&self, to: NodeId, report: Connections, interfaces: &Interfaces) {
         if let Some((_, link)) = interfaces.vip_and_link(report.vip) {
             let connections = only_of_vip(report, interfaces);
             let is_neighbor = connections.next_hops.iter().all(|hop| interfaces.is_neighbor(link.index, hop));

@@ -25,7 +25,7 @@ pub(super) type Source = (VipId, NodeId);
 
 /// How packets reach a node that finishes connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Way {
+pub(crate) struct Way {
     /// The interface at which they arrive and leave.
     pub ifindex: u32,
     /// This host has the subnets of that node there.
@@ -73,12 +73,12 @@ pub(super) struct Forwarder {
 
 impl Forwarder {
     /// Leaves the table of an earlier incarnation as it is until then.
-    pub fn new(remove_at: Instant) -> Forwarder {
+    pub(crate) fn new(remove_at: Instant) -> Forwarder {
         Forwarder { remove_at: Some(remove_at), ..Forwarder::default() }
     }
 
     /// Applies a report of the node `to`.
-    pub fn apply(&mut self, to: NodeId, way: Way, report: &Connections) {
+    pub(crate) fn apply(&mut self, to: NodeId, way: Way, report: &Connections) {
         let count: usize = self.connections.values().map(BTreeMap::len).sum();
         let room = MAX_FORWARDED.saturating_sub(count);
         let source = (report.vip, to);
@@ -119,7 +119,7 @@ impl Forwarder {
     }
 
     /// Sends the changes of all VIPs to the kernel together. That can take tens of milliseconds, even for one connection.
-    pub fn write(&mut self, now: Instant) {
+    pub(crate) fn write(&mut self, now: Instant) {
         let Some(Changes { added, removed, has_new_way }) = self.changes.take() else { return };
         let has_news = has_new_way || !added.is_empty() || !removed.is_empty();
         if !has_news && self.written_at.is_some_and(|at| now < at + MIN_RENEWAL_INTERVAL) {
@@ -162,7 +162,7 @@ impl Forwarder {
     }
 
     /// Stops forwarding packets to this node. Returns the connections that it has not finished.
-    pub fn stop(&mut self, who: Source) -> Vec<Connection> {
+    pub(crate) fn stop(&mut self, who: Source) -> Vec<Connection> {
         self.lists.remove(&who);
         let left: Vec<_> = self.connections.remove(&who).unwrap_or_default().into_iter().collect();
         if self.connections.is_empty() {
@@ -174,12 +174,12 @@ impl Forwarder {
     }
 
     /// `None`: the connection is not forwarded.
-    pub fn source_of(&self, connection: &Connection) -> Option<Source> {
+    pub(crate) fn source_of(&self, connection: &Connection) -> Option<Source> {
         self.connections.iter().find(|(_, known)| known.contains_key(connection)).map(|(source, _)| *source)
     }
 
     /// Stops forwarding the packets of these connections, so that this host resets them.
-    pub fn abandon(&mut self, connections: &[Connection]) {
+    pub(crate) fn abandon(&mut self, connections: &[Connection]) {
         let changes = self.changes.get_or_insert_default();
         for known in self.connections.values_mut() {
             changes.remove(connections.iter().filter_map(|connection| known.remove_entry(connection)));
@@ -212,7 +212,7 @@ impl Forwarder {
     }
 
     /// Removes the table, also that of an earlier incarnation.
-    pub fn remove(&mut self) {
+    pub(crate) fn remove(&mut self) {
         self.remove_at = None;
         self.changes = None;
         self.ways.clear();

@@ -131,13 +131,17 @@ impl ForwardingTable {
     }
 
     /// Removes the table if there is one.
-    pub fn remove() -> Result<(), FenceError> {
+    pub(crate) fn remove() -> Result<(), FenceError> {
         plain::replace(Lifetime::Restart.table(), |_, _| ())
     }
 
     /// Adds connections, each with the address of the node that serves it, or removes them. Only existing ones can be
     /// removed.
-    pub fn change(&mut self, connections: &[(Connection, IpAddr)], add: bool) -> Result<(), FenceError> {
+    pub(crate) fn change(
+        &mut self,
+        connections: &[(Connection, IpAddr)],
+        add: bool,
+    ) -> Result<(), FenceError> {
         for part in connections.chunks(MAX_CONNECTIONS_PER_TRANSACTION) {
             let mut batch = self.begin();
             put(&mut batch, self.name, part, add);

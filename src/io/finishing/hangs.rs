@@ -40,7 +40,7 @@ pub(super) struct Hangs {
 }
 
 impl Hangs {
-    pub fn new(count: Arc<AtomicU64>) -> Hangs {
+    pub(crate) fn new(count: Arc<AtomicU64>) -> Hangs {
         Hangs {
             tap: None,
             new_addrs: BTreeSet::new(),
@@ -51,7 +51,7 @@ impl Hangs {
     }
 
     /// Notes a report of the node, after which this host forwards these connections too.
-    pub fn watch(&mut self, source: Source, connections: &[Connection], now: Instant) {
+    pub(crate) fn watch(&mut self, source: Source, connections: &[Connection], now: Instant) {
         if let Some(path) = self.watched.get_mut(&source) {
             path.note_report(now);
         }
@@ -64,7 +64,7 @@ impl Hangs {
     }
 
     /// Begins to receive the packets of all that is watched. The kernel compiles a new filter for that.
-    pub fn update_tap(&mut self) -> io::Result<()> {
+    pub(crate) fn update_tap(&mut self) -> io::Result<()> {
         let addrs = std::mem::take(&mut self.new_addrs);
         if addrs.is_empty() {
             return Ok(());
@@ -78,18 +78,18 @@ impl Hangs {
     }
 
     /// Notes that this host no longer forwards packets there.
-    pub fn forget(&mut self, source: Source) {
+    pub(crate) fn forget(&mut self, source: Source) {
         self.watched.remove(&source);
         self.working.remove(&source);
     }
 
     /// When [`Hangs::find`] has work.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.tap.as_ref().map(|(_, read_at)| *read_at)
     }
 
     /// Returns the connections that have begun to hang. `source_of`: where a connection is forwarded.
-    pub fn find(
+    pub(crate) fn find(
         &mut self,
         source_of: impl Fn(&Connection) -> Option<Source>,
         now: Instant,

@@ -36,7 +36,7 @@ enum Command {
 
 impl LoopbackArp {
     /// The file is in the state directory, because systemd clears the one in /run if the daemon is killed during its stop.
-    pub fn start(state_dir: &Path) -> LoopbackArp {
+    pub(crate) fn start(state_dir: &Path) -> LoopbackArp {
         let path = state_dir.join("arp-ignore.json");
         let (commands, inbox) = channel();
         let thread = std::thread::Builder::new().name("arp-ignore".into()).spawn(move || {
@@ -52,12 +52,12 @@ impl LoopbackArp {
     }
 
     /// Changes the setting of these interfaces. If that is not possible, only the fence drops the answers.
-    pub fn silence(&mut self, interfaces: Indexes) {
+    pub(crate) fn silence(&mut self, interfaces: Indexes) {
         self.send(Command::Silence(interfaces));
     }
 
     /// Undoes the changes of this and earlier incarnations.
-    pub fn restore(&mut self, except: Indexes) {
+    pub(crate) fn restore(&mut self, except: Indexes) {
         let command = Command::Restore { except };
         if self.last_command.as_ref() != Some(&command) {
             self.send(command);

@@ -1,7 +1,7 @@
 //! Connections that outlast a switchover: the previous owner finishes them, and the new one forwards their
 //! packets. `src/engine` decides when.
 
-pub mod connections;
+pub(crate) mod connections;
 pub(crate) mod finisher;
 mod forwarder;
 pub mod forwarding;

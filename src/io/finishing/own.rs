@@ -19,7 +19,7 @@ pub(super) struct Own {
 impl Own {
     /// Removes this host's connections from the report of a previous owner.
     /// `vips`: the addresses that further reports may concern, so that one list serves all.
-    pub fn remove_from(&mut self, report: &mut Connections, vips: impl IntoIterator<Item = IpAddr>) {
+    pub(crate) fn remove_from(&mut self, report: &mut Connections, vips: impl IntoIterator<Item = IpAddr>) {
         let servers: BTreeSet<IpAddr> = report.open.iter().map(|one| one.server.ip()).collect();
         if !servers.is_subset(&self.listed) {
             self.listed.extend(servers);

@@ -72,7 +72,7 @@ pub(super) struct Listeners {
 
 impl Listeners {
     /// Asks the kernel. Call this before each list of connections.
-    pub fn update(&mut self) {
+    pub(crate) fn update(&mut self) {
         let Ok(listeners) = sockets::listening() else { return };
         let open = listeners.iter().map(|listener| listener.address).collect();
         self.closed.extend(self.open.difference(&open));
@@ -80,7 +80,7 @@ impl Listeners {
     }
 
     /// Forgets the closed listeners whose ports have none of these connections.
-    pub fn forget_unused<'a>(&mut self, connections: impl Iterator<Item = &'a Connection>) {
+    pub(crate) fn forget_unused<'a>(&mut self, connections: impl Iterator<Item = &'a Connection>) {
         if !self.closed.is_empty() {
             let used: BTreeSet<u16> = connections.map(|one| one.server.port()).collect();
             self.closed.retain(|socket| used.contains(&socket.port()));

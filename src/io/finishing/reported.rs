@@ -56,7 +56,7 @@ pub(super) struct Reported {
 }
 
 impl Reported {
-    pub fn new(vip: VipId, purpose: Purpose) -> Reported {
+    pub(crate) fn new(vip: VipId, purpose: Purpose) -> Reported {
         Reported { vip, purpose, seen: BTreeSet::new(), known: BTreeSet::new(), last: None }
     }
 
@@ -65,11 +65,11 @@ impl Reported {
         self.known
     }
 
-    pub fn is_shared(&self) -> bool {
+    pub(crate) fn is_shared(&self) -> bool {
         matches!(self.purpose, Purpose::Share { .. })
     }
 
-    pub fn handover(&self) -> Handover {
+    pub(crate) fn handover(&self) -> Handover {
         match self.purpose {
             Purpose::Share { .. } => Handover::Waiting,
             Purpose::Finish { handover, .. } => handover,
@@ -77,7 +77,7 @@ impl Reported {
     }
 
     /// Lets the next report contain all connections, because it has a new receiver.
-    pub fn start_again(&mut self) {
+    pub(crate) fn start_again(&mut self) {
         self.last = None;
         if let Purpose::Finish { handover: handover @ Handover::Waiting, .. } = &mut self.purpose {
             *handover = Handover::Due;
@@ -85,12 +85,12 @@ impl Reported {
     }
 
     /// When [`Reported::repeat`] has a report. `None`: not before the next list.
-    pub fn repeat_at(&self) -> Option<Instant> {
+    pub(crate) fn repeat_at(&self) -> Option<Instant> {
         if self.is_shared() { None } else { Some(self.last?.at + REPORT_INTERVAL) }
     }
 
     /// A report without changes, if one is due.
-    pub fn repeat(&mut self, now: Instant) -> Option<Connections> {
+    pub(crate) fn repeat(&mut self, now: Instant) -> Option<Connections> {
         if now < self.repeat_at()? {
             return None;
         }
@@ -99,7 +99,12 @@ impl Reported {
 
     /// Returns what has changed since the last report. `list`: the VIP's sockets, and its connections in IPVS. `spared`: the
     /// ports for which this host stays a real server.
-    pub fn update(&mut self, list: BTreeSet<Connection>, spared: &Ports, now: Instant) -> Vec<Connections> {
+    pub(crate) fn update(
+        &mut self,
+        list: BTreeSet<Connection>,
+        spared: &Ports,
+        now: Instant,
+    ) -> Vec<Connections> {
         let open = match &mut self.purpose {
             &mut Purpose::Share { only_old } => {
                 self.last.take_if(|last| now - last.listed_at >= SHARE_AGAIN_INTERVAL);

@@ -30,7 +30,7 @@ struct List {
 
 impl Stored {
     /// Applies a report of the VIP's owner.
-    pub fn store(&mut self, owner: NodeId, report: Connections, now: Instant) {
+    pub(crate) fn store(&mut self, owner: NodeId, report: Connections, now: Instant) {
         self.earlier.retain(|_, (_, until)| now < *until);
         if self.lists.get(&report.vip).is_some_and(|list| list.owner != owner) {
             self.retire(report.vip, now);
@@ -54,7 +54,7 @@ impl Stored {
     }
 
     /// Notes that the VIP has a new owner. Returns the connections that the last one has balanced.
-    pub fn retire(&mut self, vip: VipId, now: Instant) -> Vec<Connection> {
+    pub(crate) fn retire(&mut self, vip: VipId, now: Instant) -> Vec<Connection> {
         self.earlier.retain(|_, (_, until)| now < *until);
         let Some(list) = self.lists.remove(&vip) else { return Vec::new() };
         let (balanced, others): (Vec<_>, Vec<_>) =
@@ -65,13 +65,13 @@ impl Stored {
     }
 
     /// Notes the connections that this host had when it removed the VIP.
-    pub fn keep_own(&mut self, vip: VipId, connections: BTreeSet<Connection>) {
+    pub(crate) fn keep_own(&mut self, vip: VipId, connections: BTreeSet<Connection>) {
         self.own.insert(vip, connections);
     }
 
     /// Notes that this host has closed those connections, but could not tell their clients. The VIP can return before another owner
     /// has challenged them.
-    pub fn abandon_own(&mut self, vip: VipId, now: Instant) {
+    pub(crate) fn abandon_own(&mut self, vip: VipId, now: Instant) {
         let own = self.own.remove(&vip).into_iter().flatten();
         self.add_earlier(vip, own.filter(|one| one.balanced.is_none()).collect(), now);
     }
@@ -84,7 +84,7 @@ impl Stored {
     }
 
     /// Forgets connections that an earlier owner has reported as open.
-    pub fn forget(&mut self, report: &Connections) {
+    pub(crate) fn forget(&mut self, report: &Connections) {
         let last = self.lists.get_mut(&report.vip).map(|list| &mut list.connections);
         let earlier = self.earlier.get_mut(&report.vip).map(|(all, _)| all);
         for all in last.into_iter().chain(earlier) {
@@ -95,7 +95,7 @@ impl Stored {
     }
 
     /// Removes and returns the connections of the VIP's earlier owners.
-    pub fn take_earlier(&mut self, vip: VipId) -> Vec<Connection> {
+    pub(crate) fn take_earlier(&mut self, vip: VipId) -> Vec<Connection> {
         self.earlier.remove(&vip).into_iter().flat_map(|(all, _)| all).collect()
     }
 }

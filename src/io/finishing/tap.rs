@@ -23,7 +23,7 @@ pub(super) struct Tap {
 
 impl Tap {
     /// Opens a tap without addresses.
-    pub fn open() -> io::Result<Tap> {
+    pub(crate) fn open() -> io::Result<Tap> {
         // With protocol 0, it receives nothing until the filter is set.
         let socket = Socket::new(Domain::PACKET, Type::DGRAM.nonblocking(), Some(Protocol::from(0)))?;
         socket.attach_filter(&filter(&BTreeSet::new()))?;
@@ -34,7 +34,7 @@ impl Tap {
     }
 
     /// Also shows the packets to these addresses.
-    pub fn add(&mut self, addrs: impl Iterator<Item = IpAddr>) -> io::Result<()> {
+    pub(crate) fn add(&mut self, addrs: impl Iterator<Item = IpAddr>) -> io::Result<()> {
         let before = self.addrs.len();
         self.addrs.extend(addrs);
         if self.addrs.len() == before {
@@ -44,7 +44,7 @@ impl Tap {
     }
 
     /// The packets of open connections since the last call.
-    pub fn read(&self) -> Vec<(Connection, Numbers)> {
+    pub(crate) fn read(&self) -> Vec<(Connection, Numbers)> {
         let mut packets = Vec::new();
         let mut head = [0; HEADERS_LEN];
 

@@ -33,14 +33,14 @@ const UNKNOWN_CLOCK_MARGIN: Duration = Duration::from_secs(24 * 3600);
 
 /// Where alerts go.
 #[derive(Debug, Clone)]
-pub enum Receiver {
+pub(crate) enum Receiver {
     Hook(Hook),
     Mail(Mail),
 }
 
 /// One message about the cluster.
 #[derive(Debug, Clone)]
-pub struct Alert {
+pub(crate) struct Alert {
     /// The same for each copy of this alert, whichever node sends it.
     pub id: u64,
     pub cluster: String,
@@ -57,7 +57,7 @@ pub struct Alert {
 
 /// The cluster changes too often for an alert about each change.
 #[derive(Debug, Clone, Copy)]
-pub struct Flapping {
+pub(crate) struct Flapping {
     /// Number of changes since the last alert. `None`: flapping has only begun.
     pub changes: Option<usize>,
     pub goes_on: bool,
@@ -66,7 +66,7 @@ pub struct Flapping {
 impl Alert {
     /// An alert about the present state, without moves.
     #[must_use]
-    pub fn new(id: u64, snapshot: &Snapshot) -> Alert {
+    pub(crate) fn new(id: u64, snapshot: &Snapshot) -> Alert {
         let (cluster, node) = (snapshot.cluster.id.clone(), snapshot.node.clone());
         Alert {
             id,
@@ -243,14 +243,14 @@ fn describe(OwnerChange { vip, from, to, cause, .. }: &OwnerChange) -> String {
 impl Receiver {
     /// The hooks and the mail that get alerts.
     #[must_use]
-    pub fn all_of(config: &Config) -> Vec<Receiver> {
+    pub(crate) fn all_of(config: &Config) -> Vec<Receiver> {
         let hooks = config.hooks.iter().filter(|hook| hook.alerts.is_some()).cloned().map(Receiver::Hook);
         hooks.chain(config.mail.clone().filter(|mail| mail.alerts).map(Receiver::Mail)).collect()
     }
 
     /// `hook NAME` or `mail`. On all nodes, receivers with the same label count as one.
     #[must_use]
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         match self {
             Receiver::Hook(hook) => format!("hook {}", hook.name),
             Receiver::Mail(_) => "mail".into(),
@@ -259,7 +259,7 @@ impl Receiver {
 
     /// Whether an alert must be repeated while it lasts.
     #[must_use]
-    pub fn forgets(&self) -> bool {
+    pub(crate) fn forgets(&self) -> bool {
         matches!(self, Receiver::Hook(Hook { alerts: Some(AlertFormat::Alertmanager), .. }))
     }
 
@@ -268,7 +268,7 @@ impl Receiver {
     ///
     /// # Errors
     /// Says why the receiver has not accepted the alert.
-    pub fn send(&self, alert: &Alert) -> Result<Option<String>, String> {
+    pub(crate) fn send(&self, alert: &Alert) -> Result<Option<String>, String> {
         let hook = match self {
             Receiver::Hook(hook) => hook,
             Receiver::Mail(settings) => {

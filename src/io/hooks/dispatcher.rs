@@ -93,7 +93,7 @@ enum Event {
 }
 
 impl Dispatcher {
-    pub fn open(config: Config, state_dir: &Path, counters: Arc<Counters>) -> Dispatcher {
+    pub(crate) fn open(config: Config, state_dir: &Path, counters: Arc<Counters>) -> Dispatcher {
         let (event_sender, events) = mpsc::unbounded_channel();
         let (addresses, config) = (addresses_by_name(&config), Arc::new(config));
         let stored = if config.hooks.is_empty() { Vec::new() } else { ledger::load(state_dir) };
@@ -133,7 +133,7 @@ impl Dispatcher {
     }
 
     /// Handles requests until the other end of `requests` is dropped.
-    pub async fn serve(mut self, mut requests: mpsc::Receiver<Request>) {
+    pub(crate) async fn serve(mut self, mut requests: mpsc::Receiver<Request>) {
         loop {
             self.start_due(clock::now());
             if self.is_idle() {

@@ -25,14 +25,14 @@ pub(super) struct FifoWriter {
 }
 
 impl FifoWriter {
-    pub fn open(&mut self, pipe: OwnedFd) -> std::io::Result<()> {
+    pub(crate) fn open(&mut self, pipe: OwnedFd) -> std::io::Result<()> {
         self.pipe = Some(watch_for(pipe, Interest::WRITABLE)?);
         self.write();
         Ok(())
     }
 
     /// Adds a line, and returns how many older ones had to be dropped.
-    pub fn push(&mut self, line: String) -> u64 {
+    pub(crate) fn push(&mut self, line: String) -> u64 {
         self.waiting.push_back(line);
         self.write();
         let excess = self.waiting.len().saturating_sub(MAX_LINES);
@@ -40,12 +40,12 @@ impl FifoWriter {
         excess as u64
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// Writes waiting lines whenever there is room. Never returns, and can be canceled at any time.
-    pub async fn flow(&mut self) {
+    pub(crate) async fn flow(&mut self) {
         loop {
             let Some(pipe) = self.pipe.as_ref().filter(|_| !self.waiting.is_empty()) else {
                 return std::future::pending().await;

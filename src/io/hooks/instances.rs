@@ -13,7 +13,7 @@ pub(super) struct Told(BTreeMap<(bool, String), (HookState, Kind)>);
 
 impl Told {
     /// What the programs must learn of this change. A state that they know from another source is left out.
-    pub fn translate(&mut self, config: &Config, changed: &StateChange) -> Vec<StateChange> {
+    pub(crate) fn translate(&mut self, config: &Config, changed: &StateChange) -> Vec<StateChange> {
         let mut changes = of_instances(config, changed);
         changes.retain(|own| {
             let before = self.0.insert((own.kind == Kind::Group, own.name.clone()), (own.part, changed.kind));

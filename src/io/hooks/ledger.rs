@@ -30,7 +30,7 @@ pub(super) fn load(dir: &Path) -> Vec<HookRecord> {
 
 impl Ledger {
     /// Starts the thread that writes the file.
-    pub fn open(dir: &Path) -> Ledger {
+    pub(crate) fn open(dir: &Path) -> Ledger {
         let ledger = Ledger(Arc::default());
         let (own, dir) = (ledger.clone(), dir.to_owned());
         let thread = std::thread::Builder::new().name("hooks.json".into());
@@ -45,7 +45,7 @@ impl Ledger {
     }
 
     /// Replaces all records, and returns the number of this version for [`Ledger::wait`].
-    pub fn put<'r>(&self, records: impl Iterator<Item = &'r Arc<HookRecord>>) -> u64 {
+    pub(crate) fn put<'r>(&self, records: impl Iterator<Item = &'r Arc<HookRecord>>) -> u64 {
         let mut contents = self.contents();
         contents.records = records.cloned().collect();
         contents.version += 1;
@@ -54,13 +54,13 @@ impl Ledger {
     }
 
     /// Waits until this version is on the disk, or until the timeout.
-    pub fn wait(&self, version: u64, timeout: Duration) {
+    pub(crate) fn wait(&self, version: u64, timeout: Duration) {
         let is_older = |contents: &mut Contents| contents.stored_version < version;
         drop(self.0.1.wait_timeout_while(self.contents(), timeout, is_older));
     }
 
     /// Ends the thread once it has written the newest version.
-    pub fn close(&self) {
+    pub(crate) fn close(&self) {
         self.contents().closed = true;
         self.0.1.notify_all();
     }

@@ -62,7 +62,7 @@ pub(super) struct Mailer {
 
 impl Mailer {
     /// Starts the thread.
-    pub fn open(counters: Arc<Counters>) -> Mailer {
+    pub(crate) fn open(counters: Arc<Counters>) -> Mailer {
         let (queue, mails) = sync_channel(MAX_WAITING);
         let own = counters.clone();
         let thread = std::thread::Builder::new().name("mail".into());
@@ -73,7 +73,7 @@ impl Mailer {
     }
 
     /// Queues a mail, or drops it if too many are waiting.
-    pub fn send(&self, mail: QueuedMail) {
+    pub(crate) fn send(&self, mail: QueuedMail) {
         self.counters.mails_waiting.fetch_add(1, Ordering::Relaxed);
         if self.queue.try_send(mail).is_err() {
             self.counters.mails_waiting.fetch_sub(1, Ordering::Relaxed);

@@ -29,7 +29,7 @@ pub(super) struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    pub fn new(
+    pub(crate) fn new(
         node: &'a str,
         hook: &'a str,
         addresses: &'a [String],
@@ -51,14 +51,14 @@ impl<'a> Message<'a> {
     }
 
     /// The message as one line. `is_for_chat`: its text may be shown in a chat.
-    pub fn json(&self, is_for_chat: bool) -> Vec<u8> {
+    pub(crate) fn json(&self, is_for_chat: bool) -> Vec<u8> {
         let text = if is_for_chat { super::webhook::for_chat(&self.text) } else { self.text.clone() };
         let mut line = serde_json::to_vec(&Message { text, ..self.clone() }).unwrap_or_default();
         line.push(b'\n');
         line
     }
 
-    pub fn environment(&self) -> Vec<(&'static str, String)> {
+    pub(crate) fn environment(&self) -> Vec<(&'static str, String)> {
         [
             ("HACLUSTERD_HOOK", self.hook.to_owned()),
             ("HACLUSTERD_NODE", self.node.to_owned()),

@@ -12,7 +12,7 @@
 //!
 //! Nothing here blocks the background thread: slow work has its own threads, and the queues are limited.
 
-pub mod alert;
+pub(crate) mod alert;
 mod dispatcher;
 mod fifo;
 mod host_name;
@@ -22,7 +22,7 @@ mod mail;
 mod message;
 mod proxy;
 mod run;
-pub mod setup;
+pub(crate) mod setup;
 #[cfg(test)]
 mod tests;
 mod webhook;
@@ -48,7 +48,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends requests to the dispatcher.
 #[derive(Debug)]
-pub struct Hooks {
+pub(crate) struct Hooks {
     dispatcher: mpsc::Sender<Request>,
     counters: Arc<Counters>,
     /// The state `stop` was reported, so the daemon must wait for the hooks.
@@ -65,7 +65,7 @@ enum Request {
 
 /// Counters since the start of the daemon, and the hooks that are failing now.
 #[derive(Debug, Default)]
-pub struct Counters {
+pub(crate) struct Counters {
     run: AtomicU64,
     failed: AtomicU64,
     fifo_dropped: AtomicU64,
@@ -85,7 +85,7 @@ struct FailingHook {
 impl Hooks {
     /// Starts the dispatcher. Must be called inside a tokio runtime.
     #[must_use]
-    pub fn start(config: &Config, state_dir: &Path) -> Hooks {
+    pub(crate) fn start(config: &Config, state_dir: &Path) -> Hooks {
         let (dispatcher, requests) = mpsc::channel(MAX_QUEUED);
         let counters: Arc<Counters> = Arc::default();
         tokio::spawn(
@@ -95,7 +95,7 @@ impl Hooks {
     }
 
     /// Reports a change of state to all hooks that it concerns.
-    pub fn changed(&self, mut changed: Box<StateChange>) {
+    pub(crate) fn changed(&self, mut changed: Box<StateChange>) {
         changed.reason = haclusterd_proto::member::line(&changed.reason, MAX_REASON);
         self.stop_reported.fetch_or(changed.part == HookState::Stop, Ordering::Relaxed);
         self.send(Request::StateChange(changed));
@@ -103,7 +103,7 @@ impl Hooks {
 
     /// Applies a new configuration. Hooks that are new or have changed run for the current states, and all learn the end of
     /// the VIPs that are gone.
-    pub fn reconfigure(&self, config: Box<Config>) {
+    pub(crate) fn reconfigure(&self, config: Box<Config>) {
         self.send(Request::Reconfigure(config));
     }
 
@@ -115,7 +115,7 @@ impl Hooks {
 
     /// Waits up to 3 s for hooks that run because the daemon stops. Returns at once after a graceful restart, because then there are
     /// none.
-    pub async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         if !self.stop_reported.load(Ordering::Relaxed) {
             return;
         }
@@ -128,7 +128,7 @@ impl Hooks {
     }
 
     #[must_use]
-    pub fn counters(&self) -> Arc<Counters> {
+    pub(crate) fn counters(&self) -> Arc<Counters> {
         self.counters.clone()
     }
 }
@@ -136,7 +136,7 @@ impl Hooks {
 impl Counters {
     /// Names and values, as in `status -o json`.
     #[must_use]
-    pub fn all(&self) -> [(&'static str, u64); 5] {
+    pub(crate) fn all(&self) -> [(&'static str, u64); 5] {
         let Counters { run, failed, fifo_dropped, mails_sent, mails_failed, .. } = self;
         [
             ("hooks_run", run),
@@ -150,7 +150,7 @@ impl Counters {
 
     /// Returns a problem for each hook that is failing, for however many VIPs. The log names them.
     #[must_use]
-    pub fn problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         let failing = locked(&self.failing);
         let problem = |same: &[FailingHook]| {
             let FailingHook { hook, since, error } = same.iter().min_by_key(|one| one.since)?;

@@ -6,14 +6,14 @@ use crate::config::secret::shown_command;
 use crate::io::sys::command::Invocation;
 
 /// Stops the tables that only `old` has, the last one first. Then starts those that only `new` has.
-pub fn change(old: &[Setup], new: &[Setup]) {
+pub(crate) fn change(old: &[Setup], new: &[Setup]) {
     old.iter().rev().filter(|setup| !new.contains(setup)).for_each(|setup| run(setup, setup.stop.as_ref()));
     new.iter().filter(|setup| !old.contains(setup)).for_each(|setup| run(setup, setup.start.as_ref()));
 }
 
 /// The tables that a reload changes: those with both programs. One with a single program only belongs to the daemon's start or stop.
 #[must_use]
-pub fn reversible(all: &[Setup]) -> Vec<Setup> {
+pub(crate) fn reversible(all: &[Setup]) -> Vec<Setup> {
     all.iter().filter(|setup| setup.start.is_some() && setup.stop.is_some()).cloned().collect()
 }
 

@@ -30,7 +30,7 @@ pub(super) struct Post {
 }
 
 impl Post {
-    pub fn json(body: Vec<u8>) -> Post {
+    pub(crate) fn json(body: Vec<u8>) -> Post {
         Post { content_type: "application/json", headers: Vec::new(), body }
     }
 }
@@ -195,7 +195,7 @@ pub(super) mod tests {
         webhook_with(&format!("http://localhost:{port}/x?key=secret"), "")
     }
 
-    pub fn webhook_with(url: &str, keys: &str) -> Webhook {
+    pub(crate) fn webhook_with(url: &str, keys: &str) -> Webhook {
         let node = "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'eth0'";
         let text = format!("{node}\n[[hook]]\nname = 'a'\nwebhook = '{url}'\n{keys}");
         let mut config = Config::parse(&text, "t".as_ref()).unwrap();

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 /// The addresses of VIPs that another program has added. This host ignores ARP requests and neighbor solicitations
 /// for them.
-pub fn silent(interfaces: &Interfaces) -> BTreeSet<IpAddr> {
+pub(crate) fn silent(interfaces: &Interfaces) -> BTreeSet<IpAddr> {
     let mut silent = BTreeSet::new();
     let (mut mute, mut strict) = (None, BTreeMap::new());
     // With `balance`, the fence must stay, and the daemon has copies of its own.

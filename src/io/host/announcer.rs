@@ -21,17 +21,17 @@ pub(crate) struct Announcer {
 }
 
 impl Announcer {
-    pub fn new(verifier: Verifier) -> Announcer {
+    pub(crate) fn new(verifier: Verifier) -> Announcer {
         Announcer { verifier, unsent: 0, sources: BTreeMap::new() }
     }
 
     /// Announces those of the VIP's addresses that `filter` selects.
-    pub fn announce(&mut self, vip: &Vip, interfaces: &Interfaces, filter: impl Fn(&Address) -> bool) {
+    pub(crate) fn announce(&mut self, vip: &Vip, interfaces: &Interfaces, filter: impl Fn(&Address) -> bool) {
         self.send_for_each(vip, interfaces, filter, Neighbor::announce);
     }
 
     /// Asks whether another host has one of the VIP's addresses.
-    pub fn probe(&mut self, vip: &Vip, interfaces: &Interfaces) {
+    pub(crate) fn probe(&mut self, vip: &Vip, interfaces: &Interfaces) {
         for link in vip.all().filter_map(|address| interfaces.link_of(vip, address)) {
             if let Some(neighbor) = &link.neighbor {
                 let own = interfaces.host_addresses.iter().filter(|(at, _)| *at == link.index);
@@ -62,7 +62,7 @@ impl Announcer {
     }
 
     /// Asks the host with this MAC address whether it has one of the VIP's addresses.
-    pub fn probe_host(&mut self, vip: VipId, mac: MacAddr, interfaces: &Interfaces) {
+    pub(crate) fn probe_host(&mut self, vip: VipId, mac: MacAddr, interfaces: &Interfaces) {
         if let Some((vip, link)) = interfaces.vip_and_link(vip) {
             budget::note_suspicion(link.index);
             self.send_for_each(vip, interfaces, |_| true, |neighbor, addr| neighbor.probe_host(addr, mac));
@@ -84,7 +84,7 @@ impl Announcer {
     }
 
     /// Sends an advert of a virtual router. If its virtual MAC is not ready, the advert waits.
-    pub fn advertise(&mut self, vip: VipId, priority: u8, interfaces: &mut Interfaces) {
+    pub(crate) fn advertise(&mut self, vip: VipId, priority: u8, interfaces: &mut Interfaces) {
         let Some(router) = interfaces.routers.iter().find(|router| router.vip.id == vip) else { return };
         let with_virtual_mac = interfaces.virtual_macs.get(vip).map(|interface| &interface.sender);
         if with_virtual_mac.is_none() && router.vip.virtual_mac.is_some() {
@@ -116,7 +116,7 @@ impl Announcer {
     }
 
     /// Carries out a round: asks the neighbors that the engine wants to ask now, up to a limit.
-    pub fn verify(&mut self, interfaces: &Interfaces) {
+    pub(crate) fn verify(&mut self, interfaces: &Interfaces) {
         let questions = self.verifier.next_questions(interfaces);
         for questions in questions.chunk_by(|a, b| a.ifindex == b.ifindex) {
             let link = interfaces.links.values().find(|link| link.index == questions[0].ifindex);

@@ -26,7 +26,7 @@ pub(crate) struct Batch {
 
 impl Batch {
     /// Returns the action if it does not concern addresses.
-    pub fn add(&mut self, action: Action) -> Option<Action> {
+    pub(crate) fn add(&mut self, action: Action) -> Option<Action> {
         // A node can take a VIP over and hand it over in one decision. Its addresses must not be added after they were removed (H5).
         if let Action::Remove(vip) | Action::Finish { vip, .. } = action {
             self.installs.retain(|install| install.vip != vip);

@@ -23,7 +23,7 @@ pub(super) struct Borrowed {
 impl Borrowed {
     /// Finds none for a cluster's VIP, or with `accept = false`. `is_own`: whether the daemon has an address
     /// of its own on that interface, which must stay fenced.
-    pub fn find(vip: &Vip, interfaces: &Interfaces, is_own: impl Fn(u32, IpAddr) -> bool) -> Borrowed {
+    pub(crate) fn find(vip: &Vip, interfaces: &Interfaces, is_own: impl Fn(u32, IpAddr) -> bool) -> Borrowed {
         if !interfaces.only_router(vip.id).is_some_and(|router| router.accept) {
             return Borrowed::default();
         }
@@ -43,25 +43,25 @@ impl Borrowed {
         Borrowed { places }
     }
 
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.places.is_empty()
     }
 
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.places.iter().map(|(_, net)| net.addr())
     }
 
-    pub fn contains(&self, addr: IpAddr) -> bool {
+    pub(crate) fn contains(&self, addr: IpAddr) -> bool {
         self.addresses().any(|other| other == addr)
     }
 
     /// Whether the address is borrowed from this interface.
-    pub fn is_on(&self, ifindex: u32, addr: IpAddr) -> bool {
+    pub(crate) fn is_on(&self, ifindex: u32, addr: IpAddr) -> bool {
         self.places.iter().any(|(index, net)| *index == ifindex && net.addr() == addr)
     }
 
     /// Whether one of them is the first IPv4 address of its interface, on which the others can depend.
-    pub fn has_first_address(&self, interfaces: &Interfaces) -> bool {
+    pub(crate) fn has_first_address(&self, interfaces: &Interfaces) -> bool {
         self.places.iter().any(|place| {
             let mut all = interfaces.host_addresses.iter();
             all.find(|(index, net)| *index == place.0 && net.addr().is_ipv4()) == Some(place)
@@ -69,7 +69,7 @@ impl Borrowed {
     }
 
     /// Names the first address. `None`: there is none, or the priority 255 says that they are the host's own.
-    pub fn warning(&self, id: VipId, interfaces: &Interfaces) -> Option<Problem> {
+    pub(crate) fn warning(&self, id: VipId, interfaces: &Interfaces) -> Option<Problem> {
         let (index, net) = *self.places.first()?;
         let place = interfaces.describe((index, net));
         let router = interfaces.only_router(id)?;

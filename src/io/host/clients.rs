@@ -54,12 +54,12 @@ struct Watched {
 }
 
 impl ClientWatcher {
-    pub fn new(inputs: Inputs) -> ClientWatcher {
+    pub(crate) fn new(inputs: Inputs) -> ClientWatcher {
         ClientWatcher { shared: Arc::default(), inputs }
     }
 
     /// Performs [`Action::WatchClients`](crate::engine::Action::WatchClients).
-    pub fn watch(&self, vip: VipId, sockets: &[SocketAddr], nodes: Arc<[IpAddr]>) {
+    pub(crate) fn watch(&self, vip: VipId, sockets: &[SocketAddr], nodes: Arc<[IpAddr]>) {
         let mut watched = locked(&self.shared);
         watched.sockets.retain(|_, other| *other != vip);
         if sockets.is_empty() {
@@ -77,7 +77,7 @@ impl ClientWatcher {
     }
 
     /// Only watches the VIPs for which this returns true.
-    pub fn retain(&self, stays: impl Fn(VipId) -> bool) {
+    pub(crate) fn retain(&self, stays: impl Fn(VipId) -> bool) {
         locked(&self.shared).sockets.retain(|_, vip| stays(*vip));
     }
 }

@@ -13,18 +13,23 @@ use haclusterd_proto::vrrp::VrrpPriority;
 pub(crate) struct FormerRouters(Vec<(Vrrp, Option<Instant>)>);
 
 impl FormerRouters {
-    pub fn new(config: &Config) -> FormerRouters {
+    pub(crate) fn new(config: &Config) -> FormerRouters {
         let all = config.followers.iter().chain(&config.former_routers);
         FormerRouters(all.map(|router| (router.clone(), None)).collect())
     }
 
     /// When [`FormerRouters::advertise`] must be called again.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.0.iter().filter_map(|(_, due)| *due).min()
     }
 
     /// Sends the adverts that are due.
-    pub fn advertise(&mut self, is_owned: impl Fn(VipId) -> bool, interfaces: &Interfaces, now: Instant) {
+    pub(crate) fn advertise(
+        &mut self,
+        is_owned: impl Fn(VipId) -> bool,
+        interfaces: &Interfaces,
+        now: Instant,
+    ) {
         for (router, due) in &mut self.0 {
             if !router.part_of.is_some_and(&is_owned) {
                 *due = None;

@@ -68,7 +68,7 @@ pub(crate) struct Installer {
 }
 
 impl Installer {
-    pub fn new(kernel: Kernel, fence: FenceThread) -> Installer {
+    pub(crate) fn new(kernel: Kernel, fence: FenceThread) -> Installer {
         Installer {
             kernel,
             fence,
@@ -83,7 +83,7 @@ impl Installer {
     }
 
     /// Changes the IDs of VIPs. Their old addresses are removed when the new ones have been added.
-    pub fn rename(&mut self, ids: BTreeMap<VipId, VipId>) {
+    pub(crate) fn rename(&mut self, ids: BTreeMap<VipId, VipId>) {
         let installed = |(old, new)| Some((new, self.installed_vips.remove(&old)?));
         let renamed: Vec<(VipId, InstalledVip)> =
             ids.iter().map(|(old, new)| (*old, *new)).filter_map(installed).collect();
@@ -96,7 +96,7 @@ impl Installer {
     }
 
     /// Removes the addresses of these VIPs until their next renewal, which adds them in their new places.
-    pub async fn withdraw(&mut self, ids: &[VipId], interfaces: &mut Interfaces) {
+    pub(crate) async fn withdraw(&mut self, ids: &[VipId], interfaces: &mut Interfaces) {
         for id in ids {
             self.renewals.remove(Group::Vip(*id));
             let addrs = self.addresses_of(*id);
@@ -116,7 +116,7 @@ impl Installer {
 
     /// Adds or renews the addresses of these VIPs and their fence entries. Returns the results. A VIP that first needs
     /// an interface with a virtual MAC has no result yet.
-    pub async fn install(
+    pub(crate) async fn install(
         &mut self,
         installs: &[InstallRequest],
         interfaces: &mut Interfaces,
@@ -224,27 +224,27 @@ impl Installer {
     }
 
     /// Renews the addresses that the fence guards, if that is due. The next [`Installer::install`] reports a failure.
-    pub async fn renew(&mut self) {
+    pub(crate) async fn renew(&mut self) {
         let round = self.renewals.take_round(clock::now()).into_iter();
         let requests: Vec<_> = round.map(|addresses| AddressRequest { addresses, present: true }).collect();
         let _ = self.kernel.keep(&requests).await;
     }
 
     /// For a moment, resets no unknown connections of these VIPs, because another host may finish them.
-    pub fn expect_connections(&self, ids: &[VipId], interfaces: &Interfaces) {
+    pub(crate) fn expect_connections(&self, ids: &[VipId], interfaces: &Interfaces) {
         let vips = ids.iter().filter_map(|id| interfaces.vip(*id));
         self.fence.expect_connections(vips.flat_map(|vip| vip.all().map(|address| address.ip())).collect());
     }
 
     /// Performs [`Action::HoldResets`](crate::engine::Action::HoldResets).
-    pub fn hold_resets(&self, ends: &[(VipId, Instant)], interfaces: &Interfaces) {
+    pub(crate) fn hold_resets(&self, ends: &[(VipId, Instant)], interfaces: &Interfaces) {
         let vips = ends.iter().filter_map(|(id, end)| Some((interfaces.vip(*id)?, *end)));
         self.fence.hold_resets(vips.flat_map(|(vip, end)| vip.ips().map(move |ip| (ip, end))).collect());
     }
 
     /// Performs [`Action::CopyPackets`](crate::engine::Action::CopyPackets). A copy only goes to a neighbor on the
     /// VIP's interface: a router would send it back.
-    pub fn copy_packets(&self, all: &[(VipId, Vec<IpAddr>, Instant)], interfaces: &Interfaces) {
+    pub(crate) fn copy_packets(&self, all: &[(VipId, Vec<IpAddr>, Instant)], interfaces: &Interfaces) {
         let mut pairs = Vec::new();
         for (id, hosts, until) in all {
             let Some((vip, link)) = interfaces.vip_and_link(*id) else { continue };
@@ -259,12 +259,12 @@ impl Installer {
     }
 
     /// Lets these VIPs take no new connections, shortly before they are removed.
-    pub fn quiesce(&self, ids: &[VipId]) {
+    pub(crate) fn quiesce(&self, ids: &[VipId]) {
         self.fence.quiesce(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());
     }
 
     /// Has the fence drop the packets of these VIPs, which this node does not own.
-    pub fn guard(&self, ids: &[VipId], interfaces: &Interfaces) {
+    pub(crate) fn guard(&self, ids: &[VipId], interfaces: &Interfaces) {
         let now = clock::now();
         let known = ids.iter().filter_map(|id| interfaces.vip_and_link(*id));
         let all = known.flat_map(|(vip, _)| interfaces.fence_entries_of(vip, now));
@@ -274,7 +274,7 @@ impl Installer {
     }
 
     /// Lets this host use its silent copies of the VIPs that it does not have, for example for its containers.
-    pub fn unguard_copies(&self, interfaces: &Interfaces, except: &BTreeSet<IpAddr>) {
+    pub(crate) fn unguard_copies(&self, interfaces: &Interfaces, except: &BTreeSet<IpAddr>) {
         let places = self.installed_vips.values().flat_map(|vip| &vip.places);
         let mut free = &interfaces.silent_copies - except;
         for (_, net) in places {
@@ -286,7 +286,7 @@ impl Installer {
     }
 
     /// Extends the fence entries of these VIPs until the given times.
-    pub fn extend(&self, ends: &[(VipId, Instant)], interfaces: &mut Interfaces) {
+    pub(crate) fn extend(&self, ends: &[(VipId, Instant)], interfaces: &mut Interfaces) {
         let mut fence_entries = Vec::new();
         for (id, until) in ends {
             // A VIP that waits for its interface with a virtual MAC has no fence entry yet. Once it is
@@ -304,7 +304,7 @@ impl Installer {
     }
 
     /// Leaves the addresses of this VIP to the kernel, which removes them after [`LOOPBACK_LIFETIME`].
-    pub async fn forget(&mut self, id: VipId) {
+    pub(crate) async fn forget(&mut self, id: VipId) {
         self.installed_vips.remove(&id);
 
         let mut addresses = self.renewals.remove(Group::Vip(id));
@@ -317,7 +317,7 @@ impl Installer {
 
     /// Moves these VIPs' addresses to the loopback interface. `until`: when the fence ends their connections.
     /// Returns the VIPs for which that has failed.
-    pub async fn move_to_loopback(
+    pub(crate) async fn move_to_loopback(
         &mut self,
         vips: BTreeMap<VipId, Vec<IpAddr>>,
         until: Instant,
@@ -376,7 +376,7 @@ impl Installer {
 
     /// Adds or renews these copies on the loopback interface. Removes all others, if `reset` returns that it has
     /// reset their connections.
-    pub async fn set_copies(
+    pub(crate) async fn set_copies(
         &mut self,
         copies: BTreeSet<IpAddr>,
         reset: impl FnOnce(BTreeSet<IpAddr>) -> bool,
@@ -413,7 +413,7 @@ impl Installer {
     }
 
     /// Whether the daemon keeps this address on the loopback interface, because this host is a real server.
-    pub fn has_copy(&self, addr: IpAddr) -> bool {
+    pub(crate) fn has_copy(&self, addr: IpAddr) -> bool {
         self.copies.contains(&addr)
     }
 
@@ -422,34 +422,34 @@ impl Installer {
     }
 
     /// The addresses for which this host accepts connections as their owner.
-    pub fn served_addresses(&self) -> impl Iterator<Item = IpAddr> {
+    pub(crate) fn served_addresses(&self) -> impl Iterator<Item = IpAddr> {
         let served = self.installed_vips.values().filter(|vip| vip.is_served);
         served.flat_map(|vip| vip.places.iter().map(|(_, net)| net.addr()).chain(vip.borrowed.addresses()))
     }
 
     /// Whether the VIP serves an address that another program has added, and that stays on this host.
-    pub fn is_borrowed(&self, id: VipId, addr: IpAddr) -> bool {
+    pub(crate) fn is_borrowed(&self, id: VipId, addr: IpAddr) -> bool {
         self.installed_vips.get(&id).is_some_and(|vip| vip.borrowed.contains(addr))
     }
 
     /// A warning for each virtual router that serves another program's address.
-    pub fn warnings(&self, interfaces: &Interfaces) -> impl Iterator<Item = Problem> {
+    pub(crate) fn warnings(&self, interfaces: &Interfaces) -> impl Iterator<Item = Problem> {
         self.installed_vips.iter().filter_map(|(id, vip)| vip.borrowed.warning(*id, interfaces))
     }
 
     /// Whether this host has addresses of the VIP as its owner.
-    pub fn is_served(&self, id: VipId) -> bool {
+    pub(crate) fn is_served(&self, id: VipId) -> bool {
         self.installed_vips.get(&id).is_some_and(|vip| vip.is_served)
     }
 
     /// Whether [`Installer::move_to_loopback`] was the last change of the VIP.
-    pub fn is_on_loopback(&self, id: VipId) -> bool {
+    pub(crate) fn is_on_loopback(&self, id: VipId) -> bool {
         self.installed_vips.get(&id).is_some_and(|vip| !vip.is_served)
     }
 
     /// Removes the addresses of these VIPs. Returns the engine's inputs: the results, and the VIPs whose addresses
     /// the kernel did not remove, but whose packets the fence drops.
-    pub async fn remove(&mut self, ids: &[VipId], interfaces: &mut Interfaces) -> Vec<Input> {
+    pub(crate) async fn remove(&mut self, ids: &[VipId], interfaces: &mut Interfaces) -> Vec<Input> {
         ids.iter().for_each(|id| self.adopt_leftover(*id, interfaces));
         self.fence.close(ids.iter().flat_map(|id| self.addresses_of(*id)).collect());
         for id in ids {
@@ -502,35 +502,35 @@ impl Installer {
     }
 
     /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
-    pub async fn route_subnets(&mut self, interfaces: &Interfaces) {
+    pub(crate) async fn route_subnets(&mut self, interfaces: &Interfaces) {
         self.subnets.sync(&self.kernel, &self.installed_vips, interfaces).await;
     }
 
     /// Adds lost routes and rules again. A VIP that has also lost an address gets them together with that address.
-    pub fn restore_routing(&mut self, interfaces: &Interfaces) {
+    pub(crate) fn restore_routing(&mut self, interfaces: &Interfaces) {
         let lacks_address =
             |id: VipId| self.installed_vips.get(&id).is_none_or(|vip| vip.is_served && !vip.complete);
         self.routing.restore(&self.kernel, interfaces, lacks_address);
     }
 
     /// The addresses of the VIP that are on this host.
-    pub fn addresses_of(&self, id: VipId) -> Vec<IpAddr> {
+    pub(crate) fn addresses_of(&self, id: VipId) -> Vec<IpAddr> {
         let places = self.installed_vips.get(&id).map(|vip| vip.places.as_slice()).unwrap_or_default();
         places.iter().map(|(_, net)| net.addr()).collect()
     }
 
     /// Whether all addresses of the VIP are on this host.
-    pub fn is_complete(&self, id: VipId) -> bool {
+    pub(crate) fn is_complete(&self, id: VipId) -> bool {
         self.installed_vips.get(&id).is_some_and(|vip| vip.complete)
     }
 
     /// Whether no VIP has an address on this host.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.installed_vips.is_empty()
     }
 
     /// Records that an address is new, or belongs to another program now.
-    pub fn address_added(&mut self, address: (u32, IpNet), is_ours: bool) {
+    pub(crate) fn address_added(&mut self, address: (u32, IpNet), is_ours: bool) {
         // Elsewhere, the engine decides what becomes of such an address.
         if !is_ours && address.0 == LOOPBACK {
             self.renewals.leave_out(address);
@@ -541,7 +541,7 @@ impl Installer {
     }
 
     /// Records that an address is gone. Returns the VIPs that have lost it.
-    pub fn address_lost(&mut self, address: (u32, IpNet)) -> Vec<VipId> {
+    pub(crate) fn address_lost(&mut self, address: (u32, IpNet)) -> Vec<VipId> {
         self.prefixes.removed(address);
         if self.withdrawn.remove(&address) {
             return Vec::new();

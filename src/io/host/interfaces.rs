@@ -101,7 +101,7 @@ fn used_links(config: &Config) -> BTreeSet<String> {
 }
 
 impl Interfaces {
-    pub fn new(
+    pub(crate) fn new(
         config: &Config,
         virtual_macs: VirtualMacs,
         responses: Arc<Mutex<Responses>>,
@@ -134,7 +134,7 @@ impl Interfaces {
     }
 
     /// Applies a new configuration.
-    pub fn reconfigure(&mut self, config: &Config) {
+    pub(crate) fn reconfigure(&mut self, config: &Config) {
         let has_no_accept = self.routers.iter().chain(&config.routers).any(|router| !router.accept);
         self.vips = config.all_vips().cloned().collect();
         self.positions = positions(config);
@@ -156,40 +156,40 @@ impl Interfaces {
         }
     }
 
-    pub fn vip(&self, id: VipId) -> Option<&Vip> {
+    pub(crate) fn vip(&self, id: VipId) -> Option<&Vip> {
         self.positions.get(&id).map(|at| &self.vips[*at])
     }
 
     /// Whether these are the addresses of a virtual router, and not also a VIP of the cluster.
-    pub fn is_only_router(&self, id: VipId) -> bool {
+    pub(crate) fn is_only_router(&self, id: VipId) -> bool {
         self.only_router(id).is_some()
     }
 
     /// The virtual router with these addresses. `None`: there is none, or they are also a VIP of the cluster.
-    pub fn only_router(&self, id: VipId) -> Option<&Vrrp> {
+    pub(crate) fn only_router(&self, id: VipId) -> Option<&Vrrp> {
         self.routers.get(self.positions.get(&id)?.checked_sub(self.cluster_vips().len())?)
     }
 
     /// A VIP and its interface. `None`: the VIP is not configured, or its interface does not exist.
-    pub fn vip_and_link(&self, id: VipId) -> Option<(&Vip, &Link)> {
+    pub(crate) fn vip_and_link(&self, id: VipId) -> Option<(&Vip, &Link)> {
         let vip = self.vip(id)?;
         Some((vip, self.links.get(vip.interface.as_ref()?)?))
     }
 
     /// The interface of one of the VIP's addresses, ignoring a virtual MAC.
-    pub fn link_of(&self, vip: &Vip, address: &Address) -> Option<&Link> {
+    pub(crate) fn link_of(&self, vip: &Vip, address: &Address) -> Option<&Link> {
         self.links.get(vip.link_of(address)?)
     }
 
     /// The index of the interface to which the address is added: the one with the virtual MAC, if there is one.
-    pub fn index_for(&self, vip: &Vip, address: &Address) -> Option<u32> {
+    pub(crate) fn index_for(&self, vip: &Vip, address: &Address) -> Option<u32> {
         let with_virtual_mac = self.virtual_macs.get(vip.id).filter(|_| address.interface.is_none());
         let index = with_virtual_mac.map(|interface| interface.index);
         index.or_else(|| self.link_of(vip, address).map(|link| link.index))
     }
 
     /// The packet sockets for the address, on the interface to which it is added. `None`: they are not open.
-    pub fn neighbor_for(&self, vip: &Vip, address: &Address) -> Option<&Neighbor> {
+    pub(crate) fn neighbor_for(&self, vip: &Vip, address: &Address) -> Option<&Neighbor> {
         match vip.virtual_mac.is_some() && address.interface.is_none() {
             true => self.virtual_macs.get(vip.id).map(|interface| &interface.neighbor),
             false => self.link_of(vip, address)?.neighbor.as_ref(),
@@ -197,23 +197,23 @@ impl Interfaces {
     }
 
     /// The indexes of the interfaces that the fence covers.
-    pub fn fenced_links(&self) -> BTreeSet<u32> {
+    pub(crate) fn fenced_links(&self) -> BTreeSet<u32> {
         self.fenced_interfaces.clone()
     }
 
     /// The indexes of the interfaces on which a virtual MAC is in use.
-    pub fn parents_of_virtual_macs(&self) -> BTreeSet<u32> {
+    pub(crate) fn parents_of_virtual_macs(&self) -> BTreeSet<u32> {
         self.virtual_macs.vips().filter_map(|id| Some(self.vip_and_link(id)?.1.index)).collect()
     }
 
     /// Copies of the packet sockets of all interfaces. Without them, the sockets would be closed one after the other.
-    pub fn packet_sockets(&self) -> Vec<Socket> {
+    pub(crate) fn packet_sockets(&self) -> Vec<Socket> {
         self.links.values().filter_map(|link| link.neighbor.as_ref()).flat_map(Neighbor::sockets).collect()
     }
 
     /// The fence entries for the VIP's addresses. If the VIP has a virtual MAC, they are for the interface below, which
     /// all its packets pass.
-    pub fn fence_entries_of(&self, vip: &Vip, until: Instant) -> Vec<FenceEntry> {
+    pub(crate) fn fence_entries_of(&self, vip: &Vip, until: Instant) -> Vec<FenceEntry> {
         // Without a cluster's lease, the routers can have the common end, and need no transaction to renew it.
         let has_leases = self.vips.len() > self.routers.len();
         let follows_router = has_leases && self.routers.iter().any(|router| router.vip.id == vip.id);
@@ -232,7 +232,7 @@ impl Interfaces {
 
     /// If the VIP needs an interface with a virtual MAC, has it created. Returns true if nothing needs to be created.
     /// `until`: when the VIP's lease ends.
-    pub fn request_virtual_mac(&mut self, id: VipId, until: Instant) -> Result<bool, String> {
+    pub(crate) fn request_virtual_mac(&mut self, id: VipId, until: Instant) -> Result<bool, String> {
         let vip = &self.vips[*self.positions.get(&id).ok_or(INTERFACE_GONE)?];
         let link = vip.interface.as_ref().and_then(|name| self.links.get(name)).ok_or(INTERFACE_GONE)?;
         self.virtual_macs.request(vip, link.index, until, |addr| self.host_addresses.is_on(link.index, addr))
@@ -240,7 +240,7 @@ impl Interfaces {
 
     /// The source address for the adverts of a virtual router: the first address of its interface, and for IPv6 its
     /// link-local address (RFC 9568 5.1.1.1 and 5.1.2.1). If possible, it is not a VIP.
-    pub fn source_address(&self, router: &Vrrp) -> Option<IpAddr> {
+    pub(crate) fn source_address(&self, router: &Vrrp) -> Option<IpAddr> {
         let index = self.links.get(router.vip.interface.as_ref()?)?.index;
         let fits = |addr: &IpAddr| match addr {
             IpAddr::V4(_) => !router.is_ipv6(),
@@ -263,7 +263,7 @@ impl Interfaces {
     }
 
     /// This host's own addresses, each with the name of its interface.
-    pub fn networks(&self) -> Vec<(String, IpNet)> {
+    pub(crate) fn networks(&self) -> Vec<(String, IpNet)> {
         let names: BTreeMap<u32, &String> =
             self.links.iter().map(|(name, link)| (link.index, name)).collect();
         let own = self.host_addresses.iter().filter(|(_, net)| !self.is_vip(net.addr()));
@@ -271,17 +271,17 @@ impl Interfaces {
     }
 
     /// Whether the address belongs to a VIP or a virtual router.
-    pub fn is_vip(&self, addr: IpAddr) -> bool {
+    pub(crate) fn is_vip(&self, addr: IpAddr) -> bool {
         self.vip_addresses.contains(&addr)
     }
 
     /// Whether the address is in a subnet that this host has on the interface.
-    pub fn is_neighbor(&self, index: u32, addr: &IpAddr) -> bool {
+    pub(crate) fn is_neighbor(&self, index: u32, addr: &IpAddr) -> bool {
         self.host_addresses.iter().any(|(at, net)| *at == index && net.contains(addr))
     }
 
     /// An address of this host from which it can ask a neighbor on this interface. `None`: it has none.
-    pub fn address_towards(&self, index: u32, neighbor: IpAddr) -> Option<IpAddr> {
+    pub(crate) fn address_towards(&self, index: u32, neighbor: IpAddr) -> Option<IpAddr> {
         let own = self.host_addresses.iter().filter(|(at, _)| *at == index);
         source::among(own.map(|(_, net)| *net), neighbor)
     }
@@ -289,7 +289,7 @@ impl Interfaces {
     /// This host's own addresses on the VIP's interface, by which the next owner can send it packets: one for each family of
     /// the VIP's addresses. `None`: one is missing, or the VIP is on several interfaces, on the loopback interface or on
     /// one with a virtual MAC.
-    pub fn next_hops(&self, vip: &Vip) -> Option<Vec<IpAddr>> {
+    pub(crate) fn next_hops(&self, vip: &Vip) -> Option<Vec<IpAddr>> {
         let name = vip.interface.as_deref().filter(|name| *name != "lo" && vip.virtual_mac.is_none())?;
         let index = self.links.get(name)?.index;
         let own = || self.host_addresses.iter().filter(|(at, _)| *at == index).map(|(_, net)| net.addr());
@@ -301,7 +301,7 @@ impl Interfaces {
 
     /// Records that an interface is new or has changed, and opens its sockets. `link`: its new state, without sockets.
     /// Returns true if it came up or has a new MAC address.
-    pub fn link_changed(&mut self, name: &str, link: Link) -> bool {
+    pub(crate) fn link_changed(&mut self, name: &str, link: Link) -> bool {
         self.has_changed = true;
         let old = self.links.remove(name).filter(|old| old.index == link.index);
         let is_new = old.is_none();
@@ -320,7 +320,7 @@ impl Interfaces {
     }
 
     /// Records that an interface is gone or has another name.
-    pub fn link_gone(&mut self, name: &str, index: u32) {
+    pub(crate) fn link_gone(&mut self, name: &str, index: u32) {
         if self.links.get(name).is_some_and(|link| link.index == index) {
             self.has_changed = true;
             self.links.remove(name);
@@ -330,13 +330,13 @@ impl Interfaces {
     }
 
     /// Tells the engine about those of these addresses that belong to a VIP. Another program has added or removed them.
-    pub fn unmanaged_address_inputs(&self, addrs: &BTreeSet<IpAddr>) -> Vec<Input> {
+    pub(crate) fn unmanaged_address_inputs(&self, addrs: &BTreeSet<IpAddr>) -> Vec<Input> {
         let concerned = self.vips.iter().filter(|vip| vip.all().any(|address| addrs.contains(&address.ip())));
         concerned.map(|vip| self.unmanaged_address_input(vip)).collect()
     }
 
     /// Reports the source addresses of the virtual routers on these interfaces.
-    pub fn source_inputs(&self, indexes: &BTreeSet<u32>) -> Vec<Input> {
+    pub(crate) fn source_inputs(&self, indexes: &BTreeSet<u32>) -> Vec<Input> {
         let there = |router: &&Vrrp| {
             self.vip_and_link(router.vip.id).is_some_and(|(_, link)| indexes.contains(&link.index))
         };
@@ -344,7 +344,7 @@ impl Interfaces {
     }
 
     /// Reports the VIPs' interfaces that the host lacks. The kernel sends no event about them.
-    pub fn missing_states(&self) -> Option<Input> {
+    pub(crate) fn missing_states(&self) -> Option<Input> {
         let is_missing = |name: &String| !self.links.contains_key(name) && index_of(name).is_none();
         let vips = self.vips.iter().filter(|vip| vip.interface.as_ref().is_some_and(is_missing));
         let states: Vec<_> = vips.map(|vip| self.state_for(vip)).collect();
@@ -352,7 +352,7 @@ impl Interfaces {
     }
 
     /// Reports the state of one interface to the VIPs on it.
-    pub fn states_of(&self, name: &str) -> Vec<Input> {
+    pub(crate) fn states_of(&self, name: &str) -> Vec<Input> {
         if !self.used_links.contains(name) {
             return Vec::new();
         }
@@ -367,7 +367,7 @@ impl Interfaces {
     }
 
     /// Reports the states of all interfaces, for a new configuration.
-    pub fn all_states(&mut self, fence: &FenceThread) -> Vec<Input> {
+    pub(crate) fn all_states(&mut self, fence: &FenceThread) -> Vec<Input> {
         let macs = self.update_macs(fence);
         // First, so that no new virtual router starts without its links.
         self.update_links();
@@ -386,7 +386,7 @@ impl Interfaces {
     }
 
     /// Reports this host's first address in each subnet of the cluster's VIPs. `None`: they have not changed.
-    pub fn update_subnets(&mut self) -> Option<Input> {
+    pub(crate) fn update_subnets(&mut self) -> Option<Input> {
         let mut own: Vec<IpNet> = Vec::new();
         for vip in self.cluster_vips() {
             // A witness has no interface for the VIP. A VIP on `lo` is routed.
@@ -410,7 +410,7 @@ impl Interfaces {
     }
 
     /// Reports the VIPs and virtual routers that need a further interface that is down. `None`: no change.
-    pub fn update_links(&mut self) -> Option<Input> {
+    pub(crate) fn update_links(&mut self) -> Option<Input> {
         let link_down = |vip: &Vip| {
             vip.interface.as_ref()?;
             let is_down = |name: &&str| self.links.get(*name).is_none_or(|link| !link.up);
@@ -432,7 +432,7 @@ impl Interfaces {
     /// Tells the engine which MAC addresses may answer for a VIP on this host, and has the fence cover their
     /// interfaces. That can be all interfaces: by default, Linux answers for each of its addresses on every one.
     /// `None`: the MAC addresses have not changed.
-    pub fn update_macs(&mut self, fence: &FenceThread) -> Option<Input> {
+    pub(crate) fn update_macs(&mut self, fence: &FenceThread) -> Option<Input> {
         let of_vips = self.vips.iter().flat_map(|vip| vip.all().filter_map(|address| vip.link_of(address)));
         let of_vips: BTreeSet<&str> = of_vips.collect();
         let own = self.host_addresses.iter().filter(|(_, net)| !is_link_local(net.addr()));
@@ -476,7 +476,7 @@ impl Interfaces {
 
     /// Tries again to open sockets that could not be opened. Returns inputs that report the interfaces where this
     /// succeeded.
-    pub fn retry_sockets(&mut self) -> Vec<Input> {
+    pub(crate) fn retry_sockets(&mut self) -> Vec<Input> {
         let lacks_sockets = |(name, link): &(&String, &Link)| {
             link.up && self.used_links.contains(*name) && !self.has_sockets(name, link)
         };
@@ -535,7 +535,7 @@ impl Interfaces {
     }
 
     /// An address and its interface, as arguments of `ip address`.
-    pub fn describe(&self, (index, net): (u32, IpNet)) -> String {
+    pub(crate) fn describe(&self, (index, net): (u32, IpNet)) -> String {
         match self.links.iter().find(|(_, link)| link.index == index) {
             Some((name, _)) => format!("{net} dev {name}"),
             None => net.to_string(),
@@ -554,7 +554,7 @@ impl Interfaces {
 
     /// Keeps the rules of [`Interfaces::update_no_accept`] from ending. A firewall that has changed the fence has
     /// probably also changed these rules and those for virtual MACs, so both are then written again.
-    pub fn renew_router_rules(&mut self, fence: &FenceThread, now: Instant) {
+    pub(crate) fn renew_router_rules(&mut self, fence: &FenceThread, now: Instant) {
         if self.fence_repairs != fence.repairs() {
             self.fence_repairs = fence.repairs();
             self.no_accept_sent_at = None;
@@ -613,7 +613,7 @@ impl Interfaces {
 }
 
 /// The fence knows an address without its interface. So a link-local one that is on several only ends with its lifetime.
-pub fn is_fenced(routers: &[Vrrp], address: &Address) -> bool {
+pub(crate) fn is_fenced(routers: &[Vrrp], address: &Address) -> bool {
     let all = routers.iter().flat_map(|router| router.vip.all());
     !address.is_link_local() || all.filter(|other| other.ip() == address.ip()).count() < 2
 }

@@ -43,7 +43,11 @@ pub(super) struct Network {
 
 impl Network {
     /// `None`: there is no such interface, or it has no MAC address.
-    pub fn new(ifindex: u32, interfaces: &Interfaces, responses: &Mutex<Responses>) -> Option<Network> {
+    pub(crate) fn new(
+        ifindex: u32,
+        interfaces: &Interfaces,
+        responses: &Mutex<Responses>,
+    ) -> Option<Network> {
         let mac = interfaces.links.values().find(|link| link.index == ifindex)?.mac?;
         let own: Vec<IpNet> =
             interfaces.host_addresses.iter().filter(|(at, _)| *at == ifindex).map(|(_, net)| *net).collect();
@@ -54,24 +58,24 @@ impl Network {
     }
 
     /// Whether the address is in a subnet of this interface.
-    pub fn is_near(&self, addr: IpAddr) -> bool {
+    pub(crate) fn is_near(&self, addr: IpAddr) -> bool {
         self.own.iter().any(|net| net.contains(&addr))
     }
 
     /// Whether a host answers ARP requests or neighbor solicitations for this address.
-    pub async fn answers(&self, addr: IpAddr) -> bool {
+    pub(crate) async fn answers(&self, addr: IpAddr) -> bool {
         let from = neighbor::source::choose(self.own.iter().copied(), self.mac, addr);
         neighbor::answers(self.ifindex, self.mac, from, addr, ANSWER_TIMEOUT).await.unwrap_or(false)
     }
 
     /// Whether a regular question for this address should wait for room in the budget.
-    pub fn can_skip(&self, addr: IpAddr) -> bool {
+    pub(crate) fn can_skip(&self, addr: IpAddr) -> bool {
         neighbor::budget::room(self.ifindex) == 0 && neighbor::known::is_steady(self.ifindex, addr)
     }
 
     /// Whether a neighbor answers that is not the host with the address `except`. One answer is enough, so the others are
     /// only asked if the likeliest one takes long.
-    pub async fn has_neighbor(&self, except: Option<IpAddr>, kernel: &Kernel) -> bool {
+    pub(crate) async fn has_neighbor(&self, except: Option<IpAddr>, kernel: &Kernel) -> bool {
         let known = kernel.neighbors(self.ifindex).await.unwrap_or_default();
         let excepted = known.iter().find(|peer| Some(peer.addr) == except).and_then(|peer| peer.mac);
         let counts = |peer: &&Peer| Some(peer.addr) != except && (peer.mac.is_none() || peer.mac != excepted);
@@ -97,7 +101,7 @@ impl Network {
     }
 
     /// Runs `test`. Also returns whether a packet for this host may have arrived meanwhile.
-    pub async fn listening<T>(&self, test: impl Future<Output = T>) -> (T, bool) {
+    pub(crate) async fn listening<T>(&self, test: impl Future<Output = T>) -> (T, bool) {
         let mut test = pin!(test);
         if let Ok(result) = timeout(USUAL_ANSWER_TIME, &mut test).await {
             return (result, true);
@@ -112,7 +116,7 @@ impl Network {
     }
 
     /// See [`connect`].
-    pub async fn connect(&self, to: SocketAddr) -> Access {
+    pub(crate) async fn connect(&self, to: SocketAddr) -> Access {
         let ifindex = self.ifindex;
         let ask = || async move { spawn_blocking(move || Vrf::of_interface(ifindex)).await.ok().flatten() };
         connect(to, *self.vrf.get_or_init(ask).await).await

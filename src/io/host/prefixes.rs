@@ -38,7 +38,7 @@ pub(crate) struct Prefixes {
 }
 
 impl Prefixes {
-    pub fn added(&mut self, place: Place, is_ours: bool) {
+    pub(crate) fn added(&mut self, place: Place, is_ours: bool) {
         if place.1.addr().is_ipv6() && !is_ours {
             return;
         }
@@ -50,13 +50,13 @@ impl Prefixes {
         }
     }
 
-    pub fn removed(&mut self, place: Place) {
+    pub(crate) fn removed(&mut self, place: Place) {
         self.ours.remove(&place);
         self.others.remove(&place);
     }
 
     /// What to add to the interface for an address, which has the length of its subnet.
-    pub fn choose(&mut self, ifindex: u32, configured: IpNet) -> IpNet {
+    pub(crate) fn choose(&mut self, ifindex: u32, configured: IpNet) -> IpNet {
         let single = IpNet::from(configured.addr());
         if single.addr().is_ipv6() || ifindex == LOOPBACK {
             return single;
@@ -74,7 +74,7 @@ impl Prefixes {
     }
 
     /// Like [`Prefixes::choose`], for a VIP with `real_prefix`.
-    pub fn choose_real(&mut self, ifindex: u32, configured: IpNet) -> IpNet {
+    pub(crate) fn choose_real(&mut self, ifindex: u32, configured: IpNet) -> IpNet {
         let single = IpNet::from(configured.addr());
         // The kernel refuses two scopes in one subnet, and the host's address in 169.254.0.0/16 has the scope link.
         let is_link_local = matches!(single.addr(), IpAddr::V4(addr) if addr.is_link_local());
@@ -98,17 +98,17 @@ impl Prefixes {
     }
 
     /// Whether the kernel has reported this address as the daemon's.
-    pub fn is_ours(&self, place: Place) -> bool {
+    pub(crate) fn is_ours(&self, place: Place) -> bool {
         self.ours.contains_key(&place)
     }
 
     /// The addresses that the kernel has reported as the daemon's.
-    pub fn own_addresses(&self) -> BTreeSet<IpAddr> {
+    pub(crate) fn own_addresses(&self) -> BTreeSet<IpAddr> {
         self.ours.keys().map(|(_, net)| net.addr()).collect()
     }
 
     /// The places at which the daemon has this address on an interface, with any length.
-    pub fn present(&self, ifindex: u32, addr: IpAddr) -> impl Iterator<Item = Place> {
+    pub(crate) fn present(&self, ifindex: u32, addr: IpAddr) -> impl Iterator<Item = Place> {
         let all = (0..=IpNet::from(addr).max_prefix_len())
             .filter_map(move |length| Some((ifindex, IpNet::new(addr, length).ok()?)));
         all.filter(|place| self.ours.contains_key(place))
@@ -125,12 +125,12 @@ impl Prefixes {
 }
 
 /// Whether one of the host's addresses is in the subnet of a VIP's address, or the other way round.
-pub fn overlap(own: IpNet, vip: IpNet) -> bool {
+pub(crate) fn overlap(own: IpNet, vip: IpNet) -> bool {
     vip.contains(&own.addr()) || own.contains(&vip.trunc())
 }
 
 /// Whether the kernel must choose this IPv6 address as a source. `own`: the host's other addresses.
-pub fn is_only_source(vip: IpNet, mut own: impl Iterator<Item = IpNet>) -> bool {
+pub(crate) fn is_only_source(vip: IpNet, mut own: impl Iterator<Item = IpNet>) -> bool {
     let is_global = |addr| matches!(addr, IpAddr::V6(addr) if addr.segments()[0] >> 13 == 1);
     // IPv6 does not choose by the gateway's subnet, so the VIP would compete with a global address of the host.
     vip.addr().is_ipv6()

@@ -61,7 +61,7 @@ struct Record {
 type Host = (IpAddr, Option<MacAddr>);
 
 impl Prober {
-    pub fn new(kernel: Kernel, inputs: Inputs) -> Prober {
+    pub(crate) fn new(kernel: Kernel, inputs: Inputs) -> Prober {
         Prober {
             kernel,
             inputs,
@@ -72,7 +72,7 @@ impl Prober {
     }
 
     /// Remembers the clients in an owner's report that are on the VIP's network.
-    pub fn note_clients(&mut self, report: &Connections, interfaces: &Interfaces) {
+    pub(crate) fn note_clients(&mut self, report: &Connections, interfaces: &Interfaces) {
         let Some((vip, link)) = interfaces.vip_and_link(report.vip) else { return };
         let own = interfaces.host_addresses.iter().filter(|(at, _)| *at == link.index);
         let subnets: Vec<IpNet> =
@@ -89,7 +89,7 @@ impl Prober {
     }
 
     /// Asks for the gateway on all interfaces with VIPs.
-    pub fn probe_gateway(&self, interfaces: &Interfaces) {
+    pub(crate) fn probe_gateway(&self, interfaces: &Interfaces) {
         let Some(gateway) = interfaces.gateway else { return };
         for link in interfaces.links.values().filter(|link| link.neighbor.is_some()) {
             let Some(round) = self.round(link, interfaces, Input::GatewayAnswered) else { continue };
@@ -101,7 +101,7 @@ impl Prober {
     }
 
     /// Begins a round on the VIP's interface, unless one is under way. Its result counts for all VIPs there.
-    pub fn probe_neighbors(&mut self, vip: VipId, interfaces: &Interfaces) {
+    pub(crate) fn probe_neighbors(&mut self, vip: VipId, interfaces: &Interfaces) {
         let Some((vip, link)) = interfaces.vip_and_link(vip) else { return };
         match self.rounds.get(&link.index) {
             Some((round, _)) if !round.is_finished() => return,

@@ -48,7 +48,7 @@ struct Address {
 }
 
 impl Tester {
-    pub fn try_vip(&self, test: VipTest, interfaces: &Interfaces) {
+    pub(crate) fn try_vip(&self, test: VipTest, interfaces: &Interfaces) {
         let Some(vip) = interfaces.vip(test.vip) else { return };
         let (addresses, routed) = match vip.announce {
             Announce::Cloud(_) | Announce::Bgp => (Vec::new(), routed_sockets(vip, &test, interfaces)),
@@ -92,7 +92,7 @@ impl Tester {
     }
 
     /// Performs [`Action::TestPorts`](crate::engine::Action::TestPorts).
-    pub fn test_ports(&self, from: IpAddr, targets: Vec<PortTarget>, interfaces: &Interfaces) {
+    pub(crate) fn test_ports(&self, from: IpAddr, targets: Vec<PortTarget>, interfaces: &Interfaces) {
         let own = interfaces.host_addresses.iter().find(|(_, net)| net.addr() == from);
         let Some(network) = own.and_then(|(index, _)| Network::new(*index, interfaces, &self.responses))
         else {

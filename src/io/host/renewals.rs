@@ -36,14 +36,14 @@ pub(super) struct Renewals {
 
 impl Renewals {
     /// Whether the group has these addresses, apart from their lifetimes.
-    pub fn has(&self, group: Group, addresses: &[Address]) -> bool {
+    pub(crate) fn has(&self, group: Group, addresses: &[Address]) -> bool {
         let timeless = |address: &Address| Address { valid_for: 0, ..address.clone() };
         let Some(known) = self.groups.get(&group) else { return false };
         known.iter().map(timeless).eq(addresses.iter().map(timeless))
     }
 
     /// Renews these addresses from now on. They must last until the next round.
-    pub fn insert(&mut self, group: Group, addresses: Vec<Address>, now: Instant) {
+    pub(crate) fn insert(&mut self, group: Group, addresses: Vec<Address>, now: Instant) {
         if self.groups.is_empty() {
             self.next_at = now + INTERVAL;
         }
@@ -51,19 +51,19 @@ impl Renewals {
     }
 
     /// Renews the group no longer. Call this before its addresses are removed: a round would add them again.
-    pub fn remove(&mut self, group: Group) -> Vec<Address> {
+    pub(crate) fn remove(&mut self, group: Group) -> Vec<Address> {
         self.groups.remove(&group).unwrap_or_default()
     }
 
     /// Leaves this address out, because another program has it now.
-    pub fn leave_out(&mut self, place: (u32, IpNet)) {
+    pub(crate) fn leave_out(&mut self, place: (u32, IpNet)) {
         for addresses in self.groups.values_mut() {
             addresses.retain(|address| (address.ifindex, address.net) != place);
         }
     }
 
     /// The addresses of each group, if a round is due.
-    pub fn take_round(&mut self, now: Instant) -> Vec<Vec<Address>> {
+    pub(crate) fn take_round(&mut self, now: Instant) -> Vec<Vec<Address>> {
         if now < self.next_at {
             return Vec::new();
         }

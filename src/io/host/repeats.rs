@@ -19,7 +19,7 @@ pub(crate) struct Repeats {
 }
 
 impl Repeats {
-    pub fn add(&mut self, vip: &Vip, interfaces: &Interfaces) {
+    pub(crate) fn add(&mut self, vip: &Vip, interfaces: &Interfaces) {
         for address in vip.all() {
             if let Some(index) = interfaces.index_for(vip, address)
                 && self.waiting.insert((vip.id, address.ip()))
@@ -30,7 +30,7 @@ impl Repeats {
     }
 
     /// Sends those that have room, unless the VIP has left. Returns the number of failures.
-    pub fn send(&mut self, is_served: impl Fn(VipId) -> bool, interfaces: &Interfaces) -> u64 {
+    pub(crate) fn send(&mut self, is_served: impl Fn(VipId) -> bool, interfaces: &Interfaces) -> u64 {
         let mut unsent = 0;
         for queue in self.queues.values_mut() {
             for _ in 0..SLICE {

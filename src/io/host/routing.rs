@@ -61,14 +61,14 @@ pub fn routing_entries_of(vip: &Vip, term: Term) -> impl Iterator<Item = Routing
 
 impl RoutingEntries {
     /// Changes the IDs of VIPs.
-    pub fn rename(&mut self, ids: &BTreeMap<VipId, VipId>) {
+    pub(crate) fn rename(&mut self, ids: &BTreeMap<VipId, VipId>) {
         let vips = std::mem::take(&mut self.vips);
         self.vips = vips.into_iter().map(|(id, vip)| (ids.get(&id).copied().unwrap_or(id), vip)).collect();
     }
 
     /// Updates the VIP's routes and rules. Called with each renewal of its addresses. `addresses_are_new`: they were
     /// added, not renewed, so the routes may have been lost.
-    pub async fn sync(
+    pub(crate) async fn sync(
         &mut self,
         kernel: &Kernel,
         interfaces: &Interfaces,
@@ -125,7 +125,7 @@ impl RoutingEntries {
     }
 
     /// Records which VIPs have lost routes or rules.
-    pub fn note_removed(&mut self, removed: &RemovedRouting) {
+    pub(crate) fn note_removed(&mut self, removed: &RemovedRouting) {
         for (id, vip) in &self.vips {
             if vip.entries.iter().any(|tracked| removed.may_include(&tracked.entry)) {
                 self.damaged.insert(*id);
@@ -134,13 +134,18 @@ impl RoutingEntries {
     }
 
     /// Records a new address of the host. If it was gone, the kernel has removed IPv4 routes without a message.
-    pub fn note_address(&mut self, net: IpNet) {
+    pub(crate) fn note_address(&mut self, net: IpNet) {
         self.new_addresses.insert(net);
     }
 
     /// Adds the routes and rules that may be lost, except those of VIPs for which `must_wait` is true. Does not wait for
     /// the kernel.
-    pub fn restore(&mut self, kernel: &Kernel, interfaces: &Interfaces, must_wait: impl Fn(VipId) -> bool) {
+    pub(crate) fn restore(
+        &mut self,
+        kernel: &Kernel,
+        interfaces: &Interfaces,
+        must_wait: impl Fn(VipId) -> bool,
+    ) {
         let (damaged, addresses) =
             (std::mem::take(&mut self.damaged), std::mem::take(&mut self.new_addresses));
         if damaged.is_empty() && addresses.is_empty() {
@@ -159,7 +164,7 @@ impl RoutingEntries {
     }
 
     /// Removes the VIP's routes and rules. Called before its addresses are removed.
-    pub async fn remove(&mut self, kernel: &Kernel, vip: VipId) {
+    pub(crate) async fn remove(&mut self, kernel: &Kernel, vip: VipId) {
         if let Some(mut current) = self.vips.remove(&vip) {
             current.record_pending().await;
             let others = || self.vips.values().flat_map(|other| &other.entries);
@@ -170,7 +175,7 @@ impl RoutingEntries {
 
     /// Removes the VIP's routes by which this host would use the VIP for its own connections. Called when the host only
     /// finishes connections. Their packets may need the other routes and the rules.
-    pub async fn remove_sources(&mut self, kernel: &Kernel, vip: VipId) {
+    pub(crate) async fn remove_sources(&mut self, kernel: &Kernel, vip: VipId) {
         let Some(current) = self.vips.get_mut(&vip) else { return };
         current.record_pending().await;
         let uses_vip = |tracked: &TrackedEntry| match &tracked.entry {
@@ -182,12 +187,12 @@ impl RoutingEntries {
 
     /// An interface came up. The kernel has removed its routes when it went down, so add all of them again with the
     /// next renewal.
-    pub fn resync_all(&mut self) {
+    pub(crate) fn resync_all(&mut self) {
         self.vips.values_mut().for_each(|vip| vip.synced = Instant::default());
     }
 
     /// Warnings about routes and rules that the kernel has refused.
-    pub fn refused(&self) -> impl Iterator<Item = &Problem> {
+    pub(crate) fn refused(&self) -> impl Iterator<Item = &Problem> {
         self.vips.values().flat_map(|vip| &vip.entries).filter_map(|tracked| tracked.refused.as_ref())
     }
 }

@@ -42,7 +42,7 @@ pub(crate) struct Stray {
 }
 
 impl Strays {
-    pub fn new(kernel: Kernel, node: &Node) -> Strays {
+    pub(crate) fn new(kernel: Kernel, node: &Node) -> Strays {
         Strays {
             kernel,
             listen: [node.listen].into_iter().chain(node.second_listen).map(|addr| addr.ip()).collect(),
@@ -55,7 +55,7 @@ impl Strays {
     }
 
     /// Notes an event of the kernel.
-    pub fn note(&mut self, event: &Event) {
+    pub(crate) fn note(&mut self, event: &Event) {
         match *event {
             Event::AddressAdded { index, net, ours, tentative } => {
                 self.tentative.set((index, net), tentative && !ours);
@@ -70,12 +70,12 @@ impl Strays {
     }
 
     /// Notes that the VIPs have changed.
-    pub fn reconfigure(&mut self) {
+    pub(crate) fn reconfigure(&mut self) {
         self.must_search = true;
     }
 
     /// All strays. Empty if no search is due.
-    pub fn due(&mut self, interfaces: &Interfaces, now: Instant) -> Vec<Stray> {
+    pub(crate) fn due(&mut self, interfaces: &Interfaces, now: Instant) -> Vec<Stray> {
         if !self.must_search || now < self.next_at {
             return Vec::new();
         }
@@ -88,7 +88,7 @@ impl Strays {
     }
 
     /// Begins to remove these strays. See [`Kernel::remove_strays`].
-    pub fn remove(&mut self, strays: Vec<Stray>, now: Instant) {
+    pub(crate) fn remove(&mut self, strays: Vec<Stray>, now: Instant) {
         if strays.is_empty() {
             return;
         }
@@ -102,13 +102,17 @@ impl Strays {
     }
 
     /// The virtual routers that have a stray, and no VIP of the cluster.
-    pub fn routers(&self, interfaces: &Interfaces) -> Vec<VipId> {
+    pub(crate) fn routers(&self, interfaces: &Interfaces) -> Vec<VipId> {
         let vips = interfaces.vips.iter().filter(|vip| interfaces.is_only_router(vip.id));
         vips.filter(|vip| !self.of_vip(vip, interfaces).is_empty()).map(|vip| vip.id).collect()
     }
 
     /// A warning for each backup that keeps answering for a stray. `is_master`: those have their own warning.
-    pub fn warnings(&self, interfaces: &Interfaces, is_master: impl Fn(VipId) -> bool) -> Vec<Problem> {
+    pub(crate) fn warnings(
+        &self,
+        interfaces: &Interfaces,
+        is_master: impl Fn(VipId) -> bool,
+    ) -> Vec<Problem> {
         let mut warnings = Vec::new();
         for id in self.routers(interfaces) {
             let Some(vip) = interfaces.vip(id) else { continue };
@@ -122,7 +126,7 @@ impl Strays {
     }
 
     /// Removes the strays of this VIP, and waits for that.
-    pub async fn remove_now(&self, id: VipId, interfaces: &Interfaces) {
+    pub(crate) async fn remove_now(&self, id: VipId, interfaces: &Interfaces) {
         if let Some(vip) = interfaces.vip(id) {
             let _ = self.kernel.remove_strays(names(self.of_vip(vip, interfaces))).await;
         }

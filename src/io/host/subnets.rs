@@ -29,12 +29,12 @@ pub(crate) struct Subnets {
 
 impl Subnets {
     /// Has the next [`Subnets::sync`] add the removed routes again.
-    pub fn note_removed(&mut self, removed: &RemovedRouting) {
+    pub(crate) fn note_removed(&mut self, removed: &RemovedRouting) {
         self.changed |= self.there.values().any(|entry| removed.may_include(entry));
     }
 
     /// Adds and removes routes, so that this host has a route to the subnet of each VIP that it owns.
-    pub async fn sync(
+    pub(crate) async fn sync(
         &mut self,
         kernel: &Kernel,
         installed_vips: &BTreeMap<VipId, InstalledVip>,

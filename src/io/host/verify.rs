@@ -129,7 +129,7 @@ impl Ears for Listener {
 
 impl Verifier {
     /// `responses`: where the packet sockets record what neighbors answer and ask.
-    pub fn new(kernel: Kernel, responses: Arc<Mutex<Responses>>) -> Verifier {
+    pub(crate) fn new(kernel: Kernel, responses: Arc<Mutex<Responses>>) -> Verifier {
         Verifier {
             kernel,
             acks: Acks::default(),
@@ -142,12 +142,12 @@ impl Verifier {
     }
 
     /// Records what the engine wants for a VIP, until the next round.
-    pub fn request(&mut self, vip: VipId, what: Verify) {
+    pub(crate) fn request(&mut self, vip: VipId, what: Verify) {
         self.due.push((vip, what));
     }
 
     /// Notes a member's MAC addresses. Empty: it is no longer a member.
-    pub fn set_member(&self, node: NodeId, macs: &[MacAddr]) {
+    pub(crate) fn set_member(&self, node: NodeId, macs: &[MacAddr]) {
         let members = &mut locked(&self.responses).members;
         if macs.is_empty() {
             members.remove(&node);
@@ -157,13 +157,13 @@ impl Verifier {
     }
 
     /// This node no longer owns the VIP.
-    pub fn forget(&mut self, vip: VipId) {
+    pub(crate) fn forget(&mut self, vip: VipId) {
         self.due.retain(|(other, _)| *other != vip);
         self.acks.forget(vip);
     }
 
     /// Forgets which neighbors asked for addresses that no longer belong to a VIP.
-    pub fn forget_other_addresses(&mut self, vips: &[Vip]) {
+    pub(crate) fn forget_other_addresses(&mut self, vips: &[Vip]) {
         self.real_servers.retain(|id, _| vips.iter().any(|vip| vip.id == *id && !vip.balance.is_empty()));
         let all = || vips.iter().flat_map(Vip::all).map(Address::ip);
         locked(&self.responses).askers.retain(|wanted, _| all().any(|addr| addr == *wanted));
@@ -171,7 +171,7 @@ impl Verifier {
 
     /// A warning for each gateway that may still send the packets of VIPs to another host. A gateway in another subnet
     /// has nothing to learn, and a cloud needs no ARP.
-    pub fn warnings(&self, interfaces: &Interfaces) -> Vec<Problem> {
+    pub(crate) fn warnings(&self, interfaces: &Interfaces) -> Vec<Problem> {
         let mut all: BTreeMap<IpAddr, &Vip> = BTreeMap::new();
         for (vip, from, gateway) in self.acks.silent_gateways() {
             let is_near = |address: &Address| {
@@ -191,12 +191,12 @@ impl Verifier {
     }
 
     /// Number of answers that were dropped because there were too many.
-    pub fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         locked(&self.responses).dropped
     }
 
     /// Begins a round. Returns the questions that must be sent now, sorted by interface.
-    pub fn next_questions(&mut self, interfaces: &Interfaces) -> Vec<Question> {
+    pub(crate) fn next_questions(&mut self, interfaces: &Interfaces) -> Vec<Question> {
         let now = clock::now();
         if now.since(self.repeated_at) >= GATEWAY_INTERVAL {
             self.repeated_at = now;
@@ -296,7 +296,7 @@ impl Responses {
     }
 
     /// The neighbors that have asked for a VIP's address in this subnet.
-    pub fn askers_in(&self, subnet: &IpNet) -> impl Iterator<Item = Peer> {
+    pub(crate) fn askers_in(&self, subnet: &IpNet) -> impl Iterator<Item = Peer> {
         self.askers
             .iter()
             .filter(|(wanted, _)| subnet.contains(*wanted))

@@ -48,7 +48,7 @@ struct Round {
 
 impl Challenges {
     /// Queues all challenges for these connections. This host must have their servers' addresses.
-    pub fn add(&mut self, mut clients: Vec<Connection>, now: Instant) {
+    pub(crate) fn add(&mut self, mut clients: Vec<Connection>, now: Instant) {
         if clients.is_empty() {
             return;
         }
@@ -64,12 +64,12 @@ impl Challenges {
     }
 
     /// When [`Challenges::send_due`] has work. `None`: the queue is empty.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.next_burst.max(Some(self.rounds.front()?.due))
     }
 
     /// Sends one burst, if it is due.
-    pub fn send_due(&mut self, now: Instant) {
+    pub(crate) fn send_due(&mut self, now: Instant) {
         if let Some((clients, numbers)) = self.take_burst(now)
             && let Err(error) = send(&clients, numbers)
         {

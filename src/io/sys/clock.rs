@@ -28,21 +28,21 @@ pub(crate) fn thread_time() -> std::time::Duration {
 /// The core thread's timer. tokio's timers only count milliseconds: at the shortest advert interval, each advert would
 /// be up to 10% late.
 #[derive(Debug)]
-pub struct Alarm {
+pub(crate) struct Alarm {
     timer: AsyncFd<OwnedFd>,
     set: Option<Instant>,
 }
 
 impl Alarm {
     /// Must be called in a tokio runtime.
-    pub fn new() -> io::Result<Alarm> {
+    pub(crate) fn new() -> io::Result<Alarm> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = watch_descriptor(timerfd_create(TimerfdClockId::Boottime, flags)?)?;
         Ok(Alarm { timer, set: None })
     }
 
     /// Returns at `deadline`, not before. `None`: never returns. Safe to cancel.
-    pub async fn ring(&mut self, deadline: Option<Instant>) {
+    pub(crate) async fn ring(&mut self, deadline: Option<Instant>) {
         let Some(deadline) = deadline else { return std::future::pending().await };
         if deadline <= now() {
             // Let other tasks run, so that a series of past deadlines does not delay received messages.
@@ -60,7 +60,7 @@ impl Alarm {
     }
 
     /// Ready once the timer has expired since it was last set.
-    pub fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         while let Ok(mut ready) = ready!(self.timer.poll_read_ready(cx)) {
             // The timer must be read, but the value does not matter.
             if ready.try_io(|timer| Ok(rustix::io::read(timer.get_ref(), &mut [0; 8])?)).is_ok() {
@@ -73,7 +73,7 @@ impl Alarm {
     }
 
     /// Sets the timer.
-    pub fn arm(&mut self, deadline: Instant) -> io::Result<()> {
+    pub(crate) fn arm(&mut self, deadline: Instant) -> io::Result<()> {
         let since_boot = deadline.since(Instant::default());
         let at = Timespec {
             tv_sec: i64::try_from(since_boot.as_secs()).unwrap_or(i64::MAX),
@@ -89,20 +89,20 @@ impl Alarm {
 
 /// The wall clock in seconds since 1970, for certificates and for texts that operators read. No decision depends on it.
 #[must_use]
-pub fn wall() -> i64 {
+pub(crate) fn wall() -> i64 {
     (wall_ms() / 1000).cast_signed()
 }
 
 /// Like [`wall`], in milliseconds.
 #[must_use]
-pub fn wall_ms() -> u64 {
+pub(crate) fn wall_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 /// Whether a program such as chrony keeps the wall clock right. Also true if the kernel does not say.
 #[must_use]
 #[allow(unsafe_code, reason = "neither std nor rustix asks for it")]
-pub fn is_synchronized() -> bool {
+pub(crate) fn is_synchronized() -> bool {
     // SAFETY: an empty request changes nothing, and the kernel only writes to the structure.
     let status = unsafe {
         let mut state: libc::timex = std::mem::zeroed();

@@ -4,7 +4,7 @@
 
 mod program;
 
-pub use program::is_program;
+pub(crate) use program::is_program;
 
 use crate::config::ProgramRules;
 use crate::config::secret::{Filter, without_arguments};
@@ -29,12 +29,12 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 const OWN_VARIABLES: [&str; 5] =
     ["NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "HACLUSTERD_TOKEN", CONTINUES];
 /// Is set for a daemon that has replaced another one in the same process.
-pub const CONTINUES: &str = "HACLUSTERD_CONTINUES";
+pub(crate) const CONTINUES: &str = "HACLUSTERD_CONTINUES";
 
 /// The rules of the daemon's configuration. They apply to all programs of this process.
 static RULES: Mutex<ProgramRules> = Mutex::new(ProgramRules::Strict);
 
-pub fn set_rules(rules: ProgramRules) {
+pub(crate) fn set_rules(rules: ProgramRules) {
     *locked(&RULES) = rules;
 }
 
@@ -103,7 +103,8 @@ pub(in crate::io) enum RunResult {
 pub(in crate::io) struct RunningProgram(Child);
 
 impl Account {
-    pub const ROOT: Account = Account { uid: 0, gid: 0 };
+    #[cfg(test)]
+    pub(crate) const ROOT: Account = Account { uid: 0, gid: 0 };
 
     /// Finds an account written as `USER` or `USER:GROUP`, by names or numbers. Without a group, it is the user's own.
     pub fn find(text: &str) -> Result<Account, Refusal> {
@@ -120,12 +121,12 @@ impl Account {
     }
 
     /// The daemon's own account.
-    pub fn own() -> Account {
+    pub(crate) fn own() -> Account {
         Account { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw() }
     }
 
     /// The numbers of the user and the group.
-    pub fn ids(self) -> (u32, u32) {
+    pub(crate) fn ids(self) -> (u32, u32) {
         (self.uid, self.gid)
     }
 }
@@ -146,19 +147,19 @@ fn find_group(group: &str) -> Result<u32, Refusal> {
 ///
 /// # Errors
 /// If the user or the program does not exist, or other users can change the program.
-pub fn trust(words: &[String], user: &str) -> Result<(), Refusal> {
+pub(crate) fn trust(words: &[String], user: &str) -> Result<(), Refusal> {
     program::find(words, Account::find(user)?).map(drop)
 }
 
 /// Like [`trust`] with these rules, and also reports a [`file_fault`].
-pub fn check(words: &[String], user: &str, rules: ProgramRules) -> Result<(), Refusal> {
+pub(crate) fn check(words: &[String], user: &str, rules: ProgramRules) -> Result<(), Refusal> {
     file_fault(&words[0]).map_or(Ok(()), Err)?;
     program::find_by(words, Account::find(user)?, rules).map(drop)
 }
 
 /// Whether a program with an absolute path is missing, or is not executable.
 #[must_use]
-pub fn file_fault(program: &str) -> Option<Refusal> {
+pub(crate) fn file_fault(program: &str) -> Option<Refusal> {
     let path = Some(std::path::Path::new(program)).filter(|path| path.is_absolute() && !is_program(path))?;
     Some(if path.exists() {
         Refusal::new(
@@ -172,7 +173,7 @@ pub fn file_fault(program: &str) -> Option<Refusal> {
 
 /// Why the kernel cannot start this script, although it is executable. `None`: no reason is known.
 #[must_use]
-pub fn first_line_fault(script: &str) -> Option<Refusal> {
+pub(crate) fn first_line_fault(script: &str) -> Option<Refusal> {
     let line = program::interpreter_of(std::path::Path::new(script))?;
     if line.ends_with('\r') {
         let what = format!("{script} has Windows line ends (CRLF)");
@@ -187,7 +188,7 @@ pub fn first_line_fault(script: &str) -> Option<Refusal> {
 
 /// Reports a script that does not begin with `#!`. The daemon runs it anyway.
 #[must_use]
-pub fn missing_first_line(script: &str) -> Option<Refusal> {
+pub(crate) fn missing_first_line(script: &str) -> Option<Refusal> {
     let interpreter = program::fallback_interpreter(std::path::Path::new(script))?.join(" ");
     Some(Refusal::new(
         format!("{script} does not begin with #!, so keepalived 2.2 does not run it, but haclusterd does"),
@@ -200,7 +201,7 @@ pub fn missing_first_line(script: &str) -> Option<Refusal> {
 ///
 /// # Errors
 /// If the program is missing, or users other than root, the daemon's and `account` can change it.
-pub fn command(words: &[String], account: Account) -> Result<Command, String> {
+pub(crate) fn command(words: &[String], account: Account) -> Result<Command, String> {
     let path = program::find_by(words, account, rules())?;
     if let Some(interpreter) = program::fallback_interpreter(&path) {
         let mut command = Command::new(program::find_by(&interpreter, account, rules())?);
@@ -214,13 +215,13 @@ pub fn command(words: &[String], account: Account) -> Result<Command, String> {
 
 /// Runs a program that the user of a command has chosen, such as an editor, with the terminal and the environment of that
 /// command. `words` must not be empty.
-pub fn run_on_terminal(words: &[String], file: &std::path::Path) -> std::io::Result<ExitStatus> {
+pub(crate) fn run_on_terminal(words: &[String], file: &std::path::Path) -> std::io::Result<ExitStatus> {
     Command::new(&words[0]).args(&words[1..]).arg(file).status()
 }
 
 /// Returns a command that starts this program again, with the same name and arguments.
 #[must_use]
-pub fn this_program() -> Command {
+pub(crate) fn this_program() -> Command {
     let mut words = std::env::args_os();
     // After an upgrade, only this link leads to the running program.
     let program =
@@ -231,7 +232,7 @@ pub fn this_program() -> Command {
 }
 
 impl Invocation {
-    pub fn new(words: &[String], account: Option<Account>, timeout: Duration) -> Invocation {
+    pub(crate) fn new(words: &[String], account: Option<Account>, timeout: Duration) -> Invocation {
         let (environment, input) = Default::default();
         Invocation { words: words.to_vec(), account, timeout, environment, input, read_output: true }
     }
@@ -240,7 +241,7 @@ impl Invocation {
     ///
     /// # Errors
     /// The same as for [`command`].
-    pub fn command(&self) -> Result<Command, String> {
+    pub(crate) fn command(&self) -> Result<Command, String> {
         let mut command = command(&self.words, self.account.unwrap_or_else(Account::own))?;
         if rules() == ProgramRules::Strict {
             command.env_clear();
@@ -377,7 +378,7 @@ fn without_meter(text: &str) -> impl Iterator<Item = &str> {
 impl RunningProgram {
     /// Ends the program and its process group, with SIGTERM and then SIGKILL, and waits until it has exited. This can take forever,
     /// for example if the program waits for a disk that hangs.
-    pub fn terminate(mut self) {
+    pub(crate) fn terminate(mut self) {
         let group = Pid::from_child(&self.0);
         let _ = kill_process_group(group, Signal::TERM);
         if let Ok(pidfd) = pidfd_open(group, PidfdFlags::empty()) {

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 /// The limits of one listener.
 #[derive(Debug, Clone, Copy)]
-pub struct Limits {
+pub(crate) struct Limits {
     /// Maximum number of connections.
     pub total: usize,
     /// The part of `total` that is reserved for trusted sources.
@@ -22,7 +22,7 @@ pub struct Limits {
 
 /// Tracks the open connections of a listener. `S` identifies a source, for example by user ID.
 #[derive(Debug)]
-pub struct ConnectionLimit<S> {
+pub(crate) struct ConnectionLimit<S> {
     limits: Limits,
     /// Sorted by age, the oldest first.
     open: Mutex<Vec<Open<S>>>,
@@ -40,20 +40,20 @@ struct Open<S> {
 
 /// A connection's slot. It is free again when this is dropped.
 #[derive(Debug)]
-pub struct Slot<S: PartialEq> {
+pub(crate) struct Slot<S: PartialEq> {
     limit: Arc<ConnectionLimit<S>>,
     displaced: Arc<Notify>,
 }
 
 impl<S: PartialEq> ConnectionLimit<S> {
     #[must_use]
-    pub fn new(limits: Limits) -> Arc<ConnectionLimit<S>> {
+    pub(crate) fn new(limits: Limits) -> Arc<ConnectionLimit<S>> {
         Arc::new(ConnectionLimit { limits, open: Mutex::default() })
     }
 
     /// Returns a slot for a new connection, or `None` if all slots are used and none of their connections may be
     /// closed.
-    pub fn admit(self: &Arc<Self>, source: S, trusted: bool) -> Option<Slot<S>> {
+    pub(crate) fn admit(self: &Arc<Self>, source: S, trusted: bool) -> Option<Slot<S>> {
         let Limits { total, reserved, per_source } = self.limits;
         let mut open = locked(&self.open);
         let untrusted = open.iter().filter(|one| !one.trusted).count();
@@ -77,7 +77,7 @@ impl<S: PartialEq> ConnectionLimit<S> {
 
 impl<S: PartialEq> Slot<S> {
     /// Call this with true while the request is being answered: no other connection can then take the slot.
-    pub fn set_busy(&self, busy: bool) {
+    pub(crate) fn set_busy(&self, busy: bool) {
         if let Some(own) =
             locked(&self.limit.open).iter_mut().find(|one| Arc::ptr_eq(&one.displaced, &self.displaced))
         {
@@ -86,7 +86,7 @@ impl<S: PartialEq> Slot<S> {
     }
 
     /// Returns when another connection has taken the slot. The caller must then close its connection.
-    pub async fn displaced(&self) {
+    pub(crate) async fn displaced(&self) {
         self.displaced.notified().await;
     }
 }
@@ -99,7 +99,7 @@ impl<S: PartialEq> Drop for Slot<S> {
 
 /// The source that an IP address belongs to: an IPv6 host can use every address of its /64.
 #[must_use]
-pub fn source_of(addr: IpAddr) -> IpAddr {
+pub(crate) fn source_of(addr: IpAddr) -> IpAddr {
     match addr.to_canonical() {
         IpAddr::V6(addr) if !addr.is_loopback() => {
             Ipv6Addr::from_bits(addr.to_bits() & (u128::MAX << 64)).into()
@@ -119,7 +119,7 @@ pub(crate) mod attack {
 
     /// Runs `case` while each attacker holds as many connections as it can. Each of the `attackers` opens a
     /// non-blocking connection. It then sends `request` byte by byte, but never its end.
-    pub fn during<S: Read + Write>(
+    pub(crate) fn during<S: Read + Write>(
         attackers: &[&(dyn Fn() -> io::Result<S> + Sync)],
         request: &[u8],
         case: impl FnOnce(),

@@ -2,7 +2,7 @@
 //!
 //! Ports are in network byte order, and all other numbers in that of the host.
 
-pub mod connections;
+pub(crate) mod connections;
 
 use super::netlink::attributes::{Bytes, attribute, octets, text};
 use super::netlink::blocking::{BlockingSocket, NETLINK_GENERIC, NLM_F_ACK, NLM_F_DUMP};
@@ -69,7 +69,7 @@ const AF_INET6: u16 = 10;
 
 /// Access to IPVS. Each call waits for the kernel, and returns its error if it refuses.
 #[derive(Debug)]
-pub struct Ipvs {
+pub(crate) struct Ipvs {
     socket: BlockingSocket,
     /// The number that generic netlink has given to IPVS.
     family: u16,
@@ -77,7 +77,7 @@ pub struct Ipvs {
 
 /// The settings of a real server in the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Destination {
+pub(crate) struct Destination {
     pub method: Forwarding,
     pub weight: u32,
     /// See [`Server`](crate::config::service::Server).
@@ -87,14 +87,14 @@ pub struct Destination {
 
 /// The numbers of a real server's connections.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Load {
+pub(crate) struct Load {
     pub active: u32,
     pub inactive: u32,
 }
 
 /// The kernel's threads that exchange connections by multicast. `ipvsadm` calls them master and backup daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SyncDaemon {
+pub(crate) enum SyncDaemon {
     Sender = 1,
     Receiver = 2,
 }
@@ -102,7 +102,7 @@ pub enum SyncDaemon {
 impl Ipvs {
     /// # Errors
     /// [`io::ErrorKind::NotFound`]: the kernel has no IPVS, or its module is not loaded.
-    pub fn open() -> io::Result<Ipvs> {
+    pub(crate) fn open() -> io::Result<Ipvs> {
         let mut ipvs = Ipvs { socket: BlockingSocket::open(NETLINK_GENERIC)?, family: GENL_ID_CTRL };
         let name = |request: &mut Bytes| {
             request.text(CTRL_ATTR_FAMILY_NAME, "IPVS");
@@ -114,18 +114,21 @@ impl Ipvs {
     }
 
     /// All services, also those of other programs.
-    pub fn services(&mut self) -> io::Result<BTreeMap<Target, Scheduling>> {
+    pub(crate) fn services(&mut self) -> io::Result<BTreeMap<Target, Scheduling>> {
         Ok(self.request(CMD_GET_SERVICE, NLM_F_DUMP, |_| (), read_service)?.into_iter().collect())
     }
 
     /// The real servers of a service. Empty if there is no such service.
-    pub fn servers(&mut self, target: Target) -> io::Result<BTreeMap<SocketAddr, (Destination, Load)>> {
+    pub(crate) fn servers(
+        &mut self,
+        target: Target,
+    ) -> io::Result<BTreeMap<SocketAddr, (Destination, Load)>> {
         let service = |request: &mut Bytes| write_service(request, target, None);
         Ok(self.request(CMD_GET_DEST, NLM_F_DUMP, service, read_server)?.into_iter().collect())
     }
 
     /// Adds a service, or changes it if it `exists`. `None`: removes it.
-    pub fn set_service(
+    pub(crate) fn set_service(
         &mut self,
         target: Target,
         exists: bool,
@@ -140,7 +143,7 @@ impl Ipvs {
     }
 
     /// Adds a real server, or changes it if it `exists`. `None`: removes it.
-    pub fn set_server(
+    pub(crate) fn set_server(
         &mut self,
         target: Target,
         server: SocketAddr,
@@ -169,7 +172,7 @@ impl Ipvs {
     }
 
     /// See [`timeouts`](crate::config::service::Ipvs::timeouts).
-    pub fn set_timeouts(&mut self, timeouts: [Duration; 3]) -> io::Result<()> {
+    pub(crate) fn set_timeouts(&mut self, timeouts: [Duration; 3]) -> io::Result<()> {
         self.change(CMD_SET_CONFIG, |request| {
             for (kind, timeout) in (CMD_ATTR_TIMEOUT_TCP..).zip(timeouts) {
                 request.bytes(kind, &u32::try_from(timeout.as_secs()).unwrap_or(0).to_ne_bytes());
@@ -178,7 +181,7 @@ impl Ipvs {
     }
 
     /// Interface and ID of a sync daemon. `None`: it does not run.
-    pub fn sync_daemon(&mut self, daemon: SyncDaemon) -> io::Result<Option<(String, u8)>> {
+    pub(crate) fn sync_daemon(&mut self, daemon: SyncDaemon) -> io::Result<Option<(String, u8)>> {
         let read = |answer: &[u8]| {
             let found = attribute(answer, CMD_ATTR_DAEMON)?;
             number(found, DAEMON_ATTR_STATE).filter(|state| *state == daemon as u32)?;
@@ -189,7 +192,11 @@ impl Ipvs {
     }
 
     /// Has a sync daemon run with this interface and ID. `None`: stops it.
-    pub fn set_sync_daemon(&mut self, daemon: SyncDaemon, wanted: Option<&(String, u8)>) -> io::Result<()> {
+    pub(crate) fn set_sync_daemon(
+        &mut self,
+        daemon: SyncDaemon,
+        wanted: Option<&(String, u8)>,
+    ) -> io::Result<()> {
         let running = self.sync_daemon(daemon)?;
         if running.as_ref() == wanted {
             return Ok(());

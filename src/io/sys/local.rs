@@ -23,7 +23,7 @@ const LISTENING_STATE: &str = "0A";
 ///
 /// # Errors
 /// If the kernel does not list them.
-pub fn addresses() -> nix::Result<Vec<(String, IpAddr)>> {
+pub(crate) fn addresses() -> nix::Result<Vec<(String, IpAddr)>> {
     Ok(networks()?.into_iter().map(|(name, net)| (name, net.addr())).collect())
 }
 
@@ -59,20 +59,20 @@ pub(crate) fn lacks_mac(name: &str) -> bool {
 
 /// Whether an interface is known to be down, or to have no carrier.
 #[must_use]
-pub fn is_down(name: &str) -> bool {
+pub(crate) fn is_down(name: &str) -> bool {
     let entry = getifaddrs().ok().and_then(|mut all| all.find(|entry| entry.interface_name == name));
     entry.is_some_and(|entry| !entry.flags.contains(InterfaceFlags::IFF_RUNNING))
 }
 
 /// The network interface of this host whose subnet contains the address.
 #[must_use]
-pub fn interface_near(addr: IpAddr) -> Option<String> {
+pub(crate) fn interface_near(addr: IpAddr) -> Option<String> {
     config::interface_near(addr, None, &networks().ok()?).map(str::to_owned)
 }
 
 /// The source address of this host's packets to `target`. `None`: there is no route. Sends nothing.
 #[must_use]
-pub fn source_to(target: IpAddr) -> Option<IpAddr> {
+pub(crate) fn source_to(target: IpAddr) -> Option<IpAddr> {
     let socket = std::net::UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
     socket.connect((target, config::DEFAULT_PORT)).ok()?;
     Some(socket.local_addr().ok()?.ip())
@@ -81,32 +81,32 @@ pub fn source_to(target: IpAddr) -> Option<IpAddr> {
 /// The interface of this host that has the address. Binding a socket to the address would not prove that there is one, because the host
 /// may have `ip_nonlocal_bind` set.
 #[must_use]
-pub fn interface_with(addr: IpAddr) -> Option<String> {
+pub(crate) fn interface_with(addr: IpAddr) -> Option<String> {
     addresses().ok()?.into_iter().find_map(|(name, ip)| (ip == addr).then_some(name))
 }
 
 /// Whether an interface of this host has the address.
 #[must_use]
-pub fn has_address(addr: IpAddr) -> bool {
+pub(crate) fn has_address(addr: IpAddr) -> bool {
     interface_with(addr).is_some()
 }
 
 /// Returns true if this host's route to `target` uses the interface with the address `own`.
 #[must_use]
-pub fn is_source_to(own: IpAddr, target: IpAddr) -> bool {
+pub(crate) fn is_source_to(own: IpAddr, target: IpAddr) -> bool {
     // The source may be a VIP with `real_prefix`.
     source_to(target).is_some_and(|source| source == own || interface_with(source) == interface_with(own))
 }
 
 /// A warning for each address of the node that is not assigned to this host.
 #[must_use]
-pub fn missing_addresses(node: &Node) -> Vec<String> {
+pub(crate) fn missing_addresses(node: &Node) -> Vec<String> {
     missing_addresses_by(node, has_address).into_iter().map(|problem| problem.text).collect()
 }
 
 /// The warning that no client can reach the web server, because its address is neither assigned to this host nor a VIP.
 #[must_use]
-pub fn missing_web_address(config: &Config) -> Option<String> {
+pub(crate) fn missing_web_address(config: &Config) -> Option<String> {
     let ip = config.web.as_ref()?.listen.ip().to_canonical();
     let is_vip = config.all_vips().flat_map(Vip::all).any(|address| address.ip() == ip);
     if ip.is_unspecified() || ip.is_loopback() || is_vip || has_address(ip) {
@@ -134,7 +134,7 @@ pub(crate) fn missing_addresses_by(node: &Node, has_address: impl Fn(IpAddr) -> 
 /// The addresses and ports of VIPs to which observers may connect. Those that cover all addresses come first.
 /// Empty if no web server is checked. `nginx_endpoints`: where a connection does no harm to a checked proxy.
 #[must_use]
-pub fn sockets(config: &Config, nginx_endpoints: &[SocketAddr]) -> Vec<SocketAddr> {
+pub(crate) fn sockets(config: &Config, nginx_endpoints: &[SocketAddr]) -> Vec<SocketAddr> {
     let mut ports = Vec::new();
     let mut checks_nginx = false;
     for check in &config.checks {
@@ -211,7 +211,7 @@ fn socket(line: &str) -> Option<Listener> {
 
 /// Warnings about interfaces that this host does not have.
 #[must_use]
-pub fn missing_interfaces(config: &Config) -> Vec<String> {
+pub(crate) fn missing_interfaces(config: &Config) -> Vec<String> {
     let of_vips = config.all_vips().flat_map(|vip| vip.all().filter_map(|address| vip.link_of(address)));
     let of_checks = config.checks.iter().filter_map(|check| match &check.kind {
         Kind::Interface(name) => Some(name.as_str()),

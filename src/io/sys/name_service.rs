@@ -3,7 +3,7 @@
 /// A static binary would load the plug-ins that /etc/nsswitch.conf names, and crash if they are made for another C library. This lets it use
 /// only files and DNS. Call it before any thread is started.
 #[allow(unsafe_code, reason = "only glibc has these functions")]
-pub fn limit_if_static() {
+pub(crate) fn limit_if_static() {
     #[cfg(target_env = "gnu")]
     {
         use std::ffi::{c_char, c_int};

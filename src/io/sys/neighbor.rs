@@ -17,8 +17,8 @@ mod packet_socket;
 mod proxy_arp;
 pub(crate) mod source;
 
-pub use inquiry::answers;
-pub use mark::Asker;
+pub(crate) use inquiry::answers;
+pub(crate) use mark::Asker;
 
 use super::{netlink, sysctl};
 use crate::engine::acks::Question;
@@ -178,7 +178,7 @@ impl Neighbor {
 
     /// From now on, finds out whether hosts that claim a watched address answer for any address. `own`: the addresses
     /// of this interface.
-    pub fn recognize_proxies(&self, mut own: impl Iterator<Item = IpNet>) {
+    pub(crate) fn recognize_proxies(&self, mut own: impl Iterator<Item = IpNet>) {
         let own = own.find_map(|net| match net {
             IpNet::V4(own) if own.prefix_len() < 32 && !self.watched.contains(&net.addr()) => Some(own),
             _ => None,
@@ -188,7 +188,7 @@ impl Neighbor {
 
     /// Copies of the sockets.
     #[must_use]
-    pub fn sockets(&self) -> Vec<Socket> {
+    pub(crate) fn sockets(&self) -> Vec<Socket> {
         [&self.arp, &self.ndp].into_iter().filter_map(|socket| socket.get_ref().try_clone().ok()).collect()
     }
 

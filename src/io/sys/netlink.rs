@@ -14,7 +14,7 @@
 pub(in crate::io) mod attributes;
 mod batches;
 pub(in crate::io) mod blocking;
-pub mod lifetimes;
+pub(crate) mod lifetimes;
 pub mod local_route;
 pub mod macvlan;
 mod monitor;
@@ -23,7 +23,7 @@ mod neighbors;
 pub mod routing;
 mod strays;
 mod upkeep;
-pub mod vrf;
+pub(crate) mod vrf;
 
 use crate::io::locked;
 use blocking::{BlockingSocket, NETLINK_ROUTE};
@@ -49,9 +49,9 @@ use upkeep::Upkeep;
 
 /// Marks the daemon's addresses. 112 is the protocol number of VRRP. The kernel uses 1 to 3, and keepalived 18. All
 /// daemons use the same mark, so only one can run in a network namespace.
-pub const IFA_PROTO: u8 = 112;
+pub(crate) const IFA_PROTO: u8 = 112;
 /// Index of the loopback interface.
-pub const LOOPBACK: u32 = 1;
+pub(crate) const LOOPBACK: u32 = 1;
 /// Longest lifetime in seconds by which [`looks_like_ours`] knows an address, also in earlier releases.
 pub(in crate::io) const MAX_LIFETIME: u32 = 15;
 /// Marks an IPv6 address with a subnet, also before Linux 5.18. The address has no route, so its metric has no effect.
@@ -128,7 +128,7 @@ pub enum Event {
 }
 
 /// Receives all events in order. It is called by the monitor's task, so it must not block.
-pub type Events = Arc<dyn Fn(Event) + Send + Sync>;
+pub(crate) type Events = Arc<dyn Fn(Event) + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum KernelError {
@@ -204,7 +204,7 @@ pub(crate) fn foreign_addresses(wanted: &BTreeSet<IpAddr>) -> Result<Vec<(u32, I
 
 /// The name of the interface by which packets to this address leave. `None`: there is no route to it.
 #[must_use]
-pub fn interface_to(addr: IpAddr) -> Option<String> {
+pub(crate) fn interface_to(addr: IpAddr) -> Option<String> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     runtime.block_on(async { name_of(neighbors::outgoing(&connect().ok()?, addr).await?) })
 }

@@ -14,7 +14,7 @@ pub(crate) struct OwnAddresses {
 
 impl OwnAddresses {
     /// Records whether the host has the address. Returns true if that has changed.
-    pub fn set(&mut self, (index, net): (u32, IpNet), is_there: bool) -> bool {
+    pub(crate) fn set(&mut self, (index, net): (u32, IpNet), is_there: bool) -> bool {
         let key = (net.addr(), index, net.prefix_len());
         let before = self.numbers.remove(&key).and_then(|number| self.by_number.remove(&number));
         if is_there {
@@ -26,20 +26,20 @@ impl OwnAddresses {
     }
 
     /// All of them, in the order in which they were reported.
-    pub fn iter(&self) -> impl Iterator<Item = &(u32, IpNet)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(u32, IpNet)> {
         self.by_number.values()
     }
 
     /// Where the host has this address.
-    pub fn places_of(&self, addr: IpAddr) -> impl Iterator<Item = (u32, IpNet)> {
+    pub(crate) fn places_of(&self, addr: IpAddr) -> impl Iterator<Item = (u32, IpNet)> {
         self.numbers.range((addr, 0, 0)..=(addr, u32::MAX, u8::MAX)).map(|(_, number)| self.by_number[number])
     }
 
-    pub fn is_on(&self, index: u32, addr: IpAddr) -> bool {
+    pub(crate) fn is_on(&self, index: u32, addr: IpAddr) -> bool {
         self.places_of(addr).any(|(at, _)| at == index)
     }
 
-    pub fn contains(&self, addr: IpAddr) -> bool {
+    pub(crate) fn contains(&self, addr: IpAddr) -> bool {
         self.places_of(addr).next().is_some()
     }
 }

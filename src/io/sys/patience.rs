@@ -11,7 +11,7 @@ use tokio::time::error::Elapsed;
 const WAITS: u32 = 4;
 
 /// Like [`tokio::time::timeout`], but a pause of the calling thread counts as a quarter of `limit` at most.
-pub async fn timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T, Elapsed> {
+pub(crate) async fn timeout<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T, Elapsed> {
     let mut future = pin!(future);
     for _ in 1..WAITS {
         if let Ok(output) = tokio::time::timeout(limit / WAITS, &mut future).await {

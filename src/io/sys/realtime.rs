@@ -27,7 +27,7 @@ pub fn raise() -> bool {
 /// Keeps each page of the program, its libraries and its memory in RAM once it was used, because reading from a
 /// busy disk can take seconds. Returns false if that is not allowed, or only up to a limit: then the process
 /// could not allocate more memory than that.
-pub fn stay_resident() -> bool {
+pub(crate) fn stay_resident() -> bool {
     let has_capability =
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
     let unlimited = getrlimit(Resource::Memlock).current.is_none();
@@ -38,7 +38,7 @@ pub fn stay_resident() -> bool {
 
 /// Reads the code that has not run yet from the disk, so that [`stay_resident`] keeps it too. That can take
 /// seconds, so it happens in a thread of its own.
-pub fn load_program() {
+pub(crate) fn load_program() {
     let load = || {
         let maps = std::fs::read("/proc/self/maps").unwrap_or_default();
         for addresses in String::from_utf8_lossy(&maps).lines().filter_map(mapped_file) {
@@ -71,7 +71,7 @@ fn load_and_lock(addresses: Range<usize>) -> rustix::io::Result<()> {
 }
 
 /// Measures how late this host wakes a waiting thread. Returns the 99.9th percentile.
-pub fn wakeup_delay(realtime: bool) -> Duration {
+pub(crate) fn wakeup_delay(realtime: bool) -> Duration {
     let measure = move || {
         if realtime {
             raise();

@@ -3,16 +3,16 @@
 use std::net::{IpAddr, SocketAddr};
 
 /// Enough bytes for the longest IPv4 header, and the TCP header up to its flags.
-pub const HEAD_LEN: usize = 76;
+pub(crate) const HEAD_LEN: usize = 76;
 /// Enough bytes for the longest IPv4 header, and the longest TCP header.
-pub const HEADERS_LEN: usize = 120;
-pub const TCP: u8 = 6;
-pub const SYN: u8 = 0x02;
-pub const RST: u8 = 0x04;
-pub const ACK: u8 = 0x10;
+pub(crate) const HEADERS_LEN: usize = 120;
+pub(crate) const TCP: u8 = 6;
+pub(crate) const SYN: u8 = 0x02;
+pub(crate) const RST: u8 = 0x04;
+pub(crate) const ACK: u8 = 0x10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Segment {
+pub(crate) struct Segment {
     pub from: SocketAddr,
     pub to: SocketAddr,
     pub flags: u8,
@@ -21,7 +21,7 @@ pub struct Segment {
 impl Segment {
     /// Parses the beginning of an IP packet. `None`: it is something else, or has IPv6 extension headers.
     #[must_use]
-    pub fn parse(packet: &[u8]) -> Option<Segment> {
+    pub(crate) fn parse(packet: &[u8]) -> Option<Segment> {
         let (from, to, protocol, header): (IpAddr, IpAddr, _, _) = match packet.first()? >> 4 {
             4 => (
                 bytes::<4>(packet, 12)?.into(),
@@ -42,14 +42,14 @@ impl Segment {
 
     /// Whether it has one of these flags.
     #[must_use]
-    pub fn has(&self, flags: u8) -> bool {
+    pub(crate) fn has(&self, flags: u8) -> bool {
         self.flags & flags != 0
     }
 }
 
 /// How far a packet's sender has got on its connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Numbers {
+pub(crate) struct Numbers {
     /// The sequence number after the packet's data.
     pub sent: u32,
     pub acknowledged: u32,
@@ -62,7 +62,7 @@ pub struct Numbers {
 impl Numbers {
     /// Parses a packet that [`Segment::parse`] accepts. `None`: its headers are incomplete.
     #[must_use]
-    pub fn parse(packet: &[u8]) -> Option<Numbers> {
+    pub(crate) fn parse(packet: &[u8]) -> Option<Numbers> {
         let first = *packet.first()?;
         let (start, tcp_length) = if first >> 4 == 4 {
             let start = u16::from(first & 0xf) * 4;

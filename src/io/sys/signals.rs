@@ -5,7 +5,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// A signal that the daemon has received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DaemonSignal {
+pub(crate) enum DaemonSignal {
     /// SIGTERM: systemd stops or restarts the service.
     Terminate,
     /// SIGINT: stop, and hand the VIPs over.
@@ -23,11 +23,11 @@ pub enum DaemonSignal {
 }
 
 /// The numbers of keepalived's real-time signals, with glibc: SIGRTMIN+2 and SIGRTMAX-1.
-pub const JSON: i32 = 36;
-pub const CLEAR_STATISTICS: i32 = 63;
+pub(crate) const JSON: i32 = 36;
+pub(crate) const CLEAR_STATISTICS: i32 = 63;
 
 #[derive(Debug)]
-pub struct Signals {
+pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     hangup: Signal,
@@ -38,7 +38,7 @@ pub struct Signals {
 }
 
 /// Keeps the signals that do not stop keepalived from ending this process before [`Signals::listen`].
-pub fn ignore_until_listening() -> io::Result<()> {
+pub(crate) fn ignore_until_listening() -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _entered = runtime.enter();
     // A handler stays when its receiver is gone.
@@ -49,7 +49,7 @@ pub fn ignore_until_listening() -> io::Result<()> {
 
 impl Signals {
     /// Starts to receive signals. Call this first when the daemon starts: until then, each of these signals ends the process.
-    pub fn listen() -> io::Result<Signals> {
+    pub(crate) fn listen() -> io::Result<Signals> {
         Ok(Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
@@ -62,7 +62,7 @@ impl Signals {
     }
 
     /// Returns the next signal, also if it arrived before this call. Safe to cancel.
-    pub async fn next(&mut self) -> DaemonSignal {
+    pub(crate) async fn next(&mut self) -> DaemonSignal {
         tokio::select! {
             _ = self.terminate.recv() => DaemonSignal::Terminate,
             _ = self.interrupt.recv() => DaemonSignal::Stop,

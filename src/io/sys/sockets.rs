@@ -37,19 +37,19 @@ pub struct Ports(pub BTreeSet<SocketAddr>);
 
 impl Ports {
     #[must_use]
-    pub fn contains(&self, socket: SocketAddr) -> bool {
+    pub(crate) fn contains(&self, socket: SocketAddr) -> bool {
         self.0.contains(&socket) || self.0.contains(&SocketAddr::new(socket.ip(), 0))
     }
 
     #[must_use]
-    pub fn addresses(&self) -> BTreeSet<IpAddr> {
+    pub(crate) fn addresses(&self) -> BTreeSet<IpAddr> {
         self.0.iter().map(SocketAddr::ip).collect()
     }
 }
 
 /// The open connections of clients with these addresses, except those within this host. Takes the kernel 4 ms if its
 /// table has 262,144 places, and longer with many connections.
-pub fn connections(of: &BTreeSet<IpAddr>) -> io::Result<Vec<Connection>> {
+pub(crate) fn connections(of: &BTreeSet<IpAddr>) -> io::Result<Vec<Connection>> {
     let mut found = Vec::new();
     list(of, |connection, _| {
         found.push(connection);
@@ -99,19 +99,19 @@ pub(in crate::io) struct Listener {
 
 impl Listener {
     /// A socket of which only the address is known.
-    pub fn at(address: SocketAddr) -> Listener {
+    pub(crate) fn at(address: SocketAddr) -> Listener {
         Listener { address, inode: 0, waiting: 0, is_full: false }
     }
 
     /// Whether the socket listens on this address, or on its port of all addresses.
-    pub fn accepts(&self, address: SocketAddr) -> bool {
+    pub(crate) fn accepts(&self, address: SocketAddr) -> bool {
         let ip = self.address.ip();
         let covers = ip == address.ip() || (ip.is_unspecified() && ip.is_ipv4() == address.is_ipv4());
         covers && self.address.port() == address.port()
     }
 
     /// Like [`Listener::accepts`], but a socket for all IPv6 addresses may take IPv4 too.
-    pub fn may_accept(&self, address: SocketAddr) -> bool {
+    pub(crate) fn may_accept(&self, address: SocketAddr) -> bool {
         self.accepts(address) || self.address == SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()))
     }
 }
@@ -131,7 +131,7 @@ pub(in crate::io) fn listening() -> io::Result<Vec<Listener>> {
 
 /// Resets connections of clients with these addresses, but at most `max`: both ends get an error. Takes the kernel about 30 µs for each.
 /// Returns true if none is left, except those to the ports `spared`.
-pub fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bool> {
+pub(crate) fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bool> {
     let mut requests = Vec::new();
     // The kernel's cookie is part of the ID. Without it, the kernel could take the listening socket for a connection that has
     // ended meanwhile, and close it.
@@ -148,7 +148,7 @@ pub fn reset(of: &BTreeSet<IpAddr>, spared: &Ports, max: usize) -> io::Result<bo
 
 /// What has happened on a connection lately.
 #[derive(Debug, Clone, Copy)]
-pub struct Activity {
+pub(crate) struct Activity {
     /// The program has not read all that has arrived.
     pub has_unread: bool,
     /// The other end has not confirmed all that the program has written.
@@ -340,7 +340,7 @@ pub(in crate::io) fn progress(is_wanted: impl Fn(&Connection) -> bool) -> io::Re
 
 /// Names one socket in requests to the kernel (`inet_diag_req_v2`).
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SocketId(Vec<u8>);
+pub(crate) struct SocketId(Vec<u8>);
 
 impl SocketId {
     fn of(socket: &InetResponseHeader) -> SocketId {
@@ -358,7 +358,7 @@ impl SocketId {
 
     /// Whether the connection is still established. This takes microseconds, however many connections the host has.
     #[must_use]
-    pub fn is_established(&self) -> bool {
+    pub(crate) fn is_established(&self) -> bool {
         let found =
             BlockingSocket::open(NETLINK_SOCK_DIAG).ok().and_then(|mut socket| self.look_up(&mut socket));
         found.is_some_and(|found| found.state == TCP_ESTABLISHED)

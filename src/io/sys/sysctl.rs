@@ -14,7 +14,7 @@ pub struct SysctlError {
 
 /// Reads a setting. `key`: its path below /proc/sys. It is not a name with dots, because interface names can contain
 /// dots.
-pub fn read(key: &str) -> Result<String, SysctlError> {
+pub(crate) fn read(key: &str) -> Result<String, SysctlError> {
     let text = fs::read_to_string(path(key)).map_err(|source| SysctlError {
         verb: "read",
         key: key.into(),
@@ -25,7 +25,7 @@ pub fn read(key: &str) -> Result<String, SysctlError> {
 }
 
 /// Sets a setting, unless it already has this value: a container can often read /proc/sys, but not write to it.
-pub fn set(key: &str, value: &str) -> Result<(), SysctlError> {
+pub(crate) fn set(key: &str, value: &str) -> Result<(), SysctlError> {
     if read(key)? == value {
         return Ok(());
     }
@@ -45,7 +45,7 @@ pub fn set(key: &str, value: &str) -> Result<(), SysctlError> {
 
 /// Whether the kernel has this setting. Without IPv6, for example, it has none of IPv6's.
 #[must_use]
-pub fn exists(key: &str) -> bool {
+pub(crate) fn exists(key: &str) -> bool {
     fs::exists(path(key)).unwrap_or(false)
 }
 

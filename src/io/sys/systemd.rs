@@ -10,18 +10,14 @@ const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// When the host can serve again.
 #[derive(Debug)]
-pub enum Restart {
+pub(crate) enum Restart {
     AtOnce,
     /// After the job of this unit, such as nginx.service.
     After(String),
 }
 
 /// `None`: systemd is stopping this service, does not answer in time, or has not started this process.
-pub async fn restart() -> Option<Restart> {
-    restart_with(|_| false).await
-}
-
-/// Like [`restart`]. The jobs of the services that `is_needed` accepts count too, whatever the order of the units.
+/// The jobs of the services that `is_needed` accepts count too, whatever the order of the units.
 /// It gets names without `.service`.
 pub(crate) async fn restart_with(is_needed: impl Fn(&str) -> bool) -> Option<Restart> {
     let unit = service_of(&std::fs::read_to_string("/proc/self/cgroup").ok()?)?;

@@ -10,27 +10,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A timeout that a test waits for.
-pub const SHORT: Duration = Duration::from_millis(200);
+pub(crate) const SHORT: Duration = Duration::from_millis(200);
 /// A timeout that must not end.
-pub const LONG: Duration = Duration::from_secs(60);
+pub(crate) const LONG: Duration = Duration::from_secs(60);
 
 /// The start of a TLS record of 16,128 bytes, and then its content.
-pub const SLOW_HANDSHAKE: Reply = Reply::Dripping("\x16\x03\x03\x3f\x00");
+pub(crate) const SLOW_HANDSHAKE: Reply = Reply::Dripping("\x16\x03\x03\x3f\x00");
 /// HTTP responses whose head is too large.
-pub const LARGE_HEADS: [Reply; 3] = [
+pub(crate) const LARGE_HEADS: [Reply; 3] = [
     Reply::Endless("HTTP/1.1 200 ", "x"),
     Reply::Endless("HTTP/1.1 200 OK\r\na: ", "x"),
     Reply::Endless("HTTP/1.1 200 OK\r\n", "a: b\r\n"),
 ];
 /// HTTP responses whose head is late.
-pub const LATE_HEADS: [Reply; 2] = [Reply::Missing, Reply::Dripping("HTTP/1.1 200 OK\r\na: ")];
-pub const ENDLESS_INTERIM: Reply = Reply::Endless("", "HTTP/1.1 102 Processing\r\n\r\n");
-pub const ENDLESS_BODY: Reply = Reply::Endless("HTTP/1.1 500 Error\r\n\r\n", "x");
-pub const SLOW_BODY: Reply = Reply::Dripping("HTTP/1.1 500 Error\r\n\r\n");
+pub(crate) const LATE_HEADS: [Reply; 2] = [Reply::Missing, Reply::Dripping("HTTP/1.1 200 OK\r\na: ")];
+pub(crate) const ENDLESS_INTERIM: Reply = Reply::Endless("", "HTTP/1.1 102 Processing\r\n\r\n");
+pub(crate) const ENDLESS_BODY: Reply = Reply::Endless("HTTP/1.1 500 Error\r\n\r\n", "x");
+pub(crate) const SLOW_BODY: Reply = Reply::Dripping("HTTP/1.1 500 Error\r\n\r\n");
 
 /// A reply that is never complete.
 #[derive(Debug, Clone, Copy)]
-pub enum Reply {
+pub(crate) enum Reply {
     Missing,
     /// This start, and then one byte at a time, sooner than any timeout.
     Dripping(&'static str),
@@ -40,7 +40,7 @@ pub enum Reply {
 
 impl Reply {
     /// Returns when the client closes the connection.
-    pub fn send(self, mut stream: impl Read + Write) -> io::Result<()> {
+    pub(crate) fn send(self, mut stream: impl Read + Write) -> io::Result<()> {
         let (start, part, pause) = match self {
             Reply::Missing => return io::copy(&mut stream, &mut io::sink()).map(drop),
             Reply::Dripping(start) => (start, "x".to_owned(), SHORT / 10),
@@ -55,7 +55,7 @@ impl Reply {
     }
 
     /// Starts a server that replies once a request begins.
-    pub fn server(self) -> SocketAddr {
+    pub(crate) fn server(self) -> SocketAddr {
         serve(move |mut stream| {
             stream.read_exact(&mut [0])?;
             self.send(stream)
@@ -64,7 +64,7 @@ impl Reply {
 }
 
 /// Starts a server for one connection.
-pub fn serve(handle: impl FnOnce(TcpStream) -> io::Result<()> + Send + 'static) -> SocketAddr {
+pub(crate) fn serve(handle: impl FnOnce(TcpStream) -> io::Result<()> + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || handle(listener.accept()?.0));
@@ -72,7 +72,7 @@ pub fn serve(handle: impl FnOnce(TcpStream) -> io::Result<()> + Send + 'static) 
 }
 
 /// For each pair, reads up to the first text and then sends the second.
-pub fn converse(mut stream: impl Read + Write, steps: &[(&str, &str)]) -> io::Result<()> {
+pub(crate) fn converse(mut stream: impl Read + Write, steps: &[(&str, &str)]) -> io::Result<()> {
     for (end, reply) in steps {
         let mut received = Vec::new();
         while !received.ends_with(end.as_bytes()) {
@@ -87,18 +87,18 @@ pub fn converse(mut stream: impl Read + Write, steps: &[(&str, &str)]) -> io::Re
 
 /// A TLS server for 127.0.0.1. Its certificate is marked as a CA, like those of `openssl req -x509`.
 #[derive(Clone)]
-pub struct SelfSigned {
+pub(crate) struct SelfSigned {
     pub certificate: CertificateDer<'static>,
     pub key: Arc<dyn SigningKey>,
     pub version: &'static SupportedProtocolVersion,
 }
 
 impl SelfSigned {
-    pub fn new() -> SelfSigned {
+    pub(crate) fn new() -> SelfSigned {
         SelfSigned::with(|_| ())
     }
 
-    pub fn with(change: fn(&mut CertificateParams)) -> SelfSigned {
+    pub(crate) fn with(change: fn(&mut CertificateParams)) -> SelfSigned {
         let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, "common.test");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -112,11 +112,11 @@ impl SelfSigned {
     }
 
     /// The configuration of a client that trusts this server.
-    pub fn client(&self) -> Arc<ClientConfig> {
+    pub(crate) fn client(&self) -> Arc<ClientConfig> {
         Arc::new(super::trust::config(vec![self.certificate.clone()], "add it").unwrap())
     }
 
-    pub fn accept<S: Read + Write>(&self, stream: S) -> StreamOwned<ServerConnection, S> {
+    pub(crate) fn accept<S: Read + Write>(&self, stream: S) -> StreamOwned<ServerConnection, S> {
         let key = CertifiedKey::new(vec![self.certificate.clone()], self.key.clone());
         let config = ServerConfig::builder_with_provider(crate::io::crypto_provider())
             .with_protocol_versions(&[self.version])

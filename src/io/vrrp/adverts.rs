@@ -32,7 +32,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 type DropCounts = Arc<Mutex<BTreeMap<&'static str, (u64, Option<Instant>)>>>;
 
 /// The sockets of all virtual routers.
-pub struct Adverts {
+pub(crate) struct Adverts {
     routers: Vec<Vrrp>,
     sockets: BTreeMap<(u32, Wire), Sockets>,
     counts: DropCounts,
@@ -56,7 +56,7 @@ impl std::fmt::Debug for Adverts {
 }
 
 impl Adverts {
-    pub fn new(routers: Vec<Vrrp>, inputs: Inputs) -> Adverts {
+    pub(crate) fn new(routers: Vec<Vrrp>, inputs: Inputs) -> Adverts {
         Adverts {
             routers,
             sockets: BTreeMap::new(),
@@ -68,13 +68,13 @@ impl Adverts {
     }
 
     /// Applies a new configuration. Closes all sockets, so that they must be opened again.
-    pub fn reconfigure(&mut self, routers: Vec<Vrrp>) {
+    pub(crate) fn reconfigure(&mut self, routers: Vec<Vrrp>) {
         self.routers = routers;
         self.sockets.clear();
     }
 
     /// Opens the sockets that the virtual routers on this interface need and do not have yet.
-    pub fn open(&mut self, name: &str, ifindex: u32) -> Result<(), VrrpError> {
+    pub(crate) fn open(&mut self, name: &str, ifindex: u32) -> Result<(), VrrpError> {
         for wire in [Wire::V4, Wire::V4Ah, Wire::V6] {
             let there =
                 |router: &&Vrrp| wire_of(router) == wire && router.vip.interface.as_deref() == Some(name);
@@ -95,7 +95,7 @@ impl Adverts {
     }
 
     /// Closes the sockets of an interface.
-    pub fn close(&mut self, ifindex: u32) {
+    pub(crate) fn close(&mut self, ifindex: u32) {
         self.sockets.retain(|(index, _), _| *index != ifindex);
     }
 
@@ -125,19 +125,19 @@ impl Adverts {
 
     /// Whether the sockets of all virtual routers on this interface are open.
     #[must_use]
-    pub fn has_sockets(&self, name: &str, ifindex: u32) -> bool {
+    pub(crate) fn has_sockets(&self, name: &str, ifindex: u32) -> bool {
         let mut there = self.routers.iter().filter(|router| router.vip.interface.as_deref() == Some(name));
         there.all(|router| self.sockets.contains_key(&(ifindex, wire_of(router))))
     }
 
     /// The socket that sends adverts with the interface's own MAC address.
     #[must_use]
-    pub fn sender(&self, ifindex: u32, router: &Vrrp) -> Option<&Sender> {
+    pub(crate) fn sender(&self, ifindex: u32, router: &Vrrp) -> Option<&Sender> {
         self.sockets.get(&(ifindex, wire_of(router))).map(|sockets| &sockets.sender)
     }
 
     /// Sends an advert to the multicast group, or to each configured peer. Returns true if all were sent.
-    pub fn send(&self, router: &Vrrp, priority: u8, sender: &Sender, source: IpAddr) -> bool {
+    pub(crate) fn send(&self, router: &Vrrp, priority: u8, sender: &Sender, source: IpAddr) -> bool {
         let Some(advert) = advert(router, priority) else { return false };
         let sequence = router.ah.then(|| self.next_sequence());
         let signing = router.hmac.as_ref().filter(|hmac| hmac.sends).and_then(|hmac| {
@@ -176,7 +176,7 @@ impl Adverts {
 
     /// Number of packets dropped before they reached the engine, by reason, since the start.
     #[must_use]
-    pub fn counters(&self) -> BTreeMap<String, u64> {
+    pub(crate) fn counters(&self) -> BTreeMap<String, u64> {
         let counts = locked(&self.counts);
         let mut all: BTreeMap<String, u64> =
             counts.iter().map(|(name, (count, _))| ((*name).to_owned(), *count)).collect();
@@ -203,7 +203,7 @@ fn count(counts: &DropCounts, name: &'static str) -> bool {
 }
 
 /// Decodes the advert in a packet, of whatever virtual router.
-pub fn read(packet: &VrrpPacket) -> Result<Repr, Flaw> {
+pub(crate) fn read(packet: &VrrpPacket) -> Result<Repr, Flaw> {
     let whole = with_ip_header(packet);
     let checked = whole.as_deref().map(ah::Packet::check).transpose()?;
     let message = checked.as_ref().map_or(&packet.message[..], ah::Packet::message);
@@ -222,7 +222,7 @@ fn is_authentic(packet: &VrrpPacket, key: &Password) -> bool {
 }
 
 /// Decodes an advert for one of these virtual routers. `Ok(None)`: it belongs to another virtual router on this link.
-pub fn heard(routers: &[Vrrp], packet: &VrrpPacket) -> Result<Option<ReceivedAdvert>, Flaw> {
+pub(crate) fn heard(routers: &[Vrrp], packet: &VrrpPacket) -> Result<Option<ReceivedAdvert>, Flaw> {
     let advert = read(packet)?;
     // Another group of hosts can use the same VRID with another multicast group.
     let is_its_group = |router: &Vrrp| {
@@ -271,7 +271,7 @@ fn authenticate(
 }
 
 /// The kind of packet that the virtual router uses.
-pub fn wire_of(router: &Vrrp) -> Wire {
+pub(crate) fn wire_of(router: &Vrrp) -> Wire {
     match (router.is_ipv6(), router.ah) {
         (true, _) => Wire::V6,
         (false, true) => Wire::V4Ah,

@@ -5,16 +5,16 @@
 //! comes back. (For IPv6, that can take a second, until the kernel has checked the carrier.) If the interface is
 //! deleted, a listener no longer receives anything and a sender fails: open both again.
 
-pub mod adverts;
+pub(crate) mod adverts;
 pub mod no_accept;
 pub(crate) mod packet;
 pub mod source_mac;
-pub mod survey;
+pub(crate) mod survey;
 pub(crate) mod virtual_mac;
-pub mod virtual_macs;
+pub(crate) mod virtual_macs;
 
 pub use packet::ip_header;
-pub use virtual_mac::interface_request;
+pub(crate) use virtual_mac::interface_request;
 
 use super::watch_descriptor;
 use crate::io::sys::netlink;
@@ -67,7 +67,7 @@ pub enum To {
 impl To {
     /// The destination address of a packet from `source`.
     #[must_use]
-    pub fn address(self, source: IpAddr) -> IpAddr {
+    pub(crate) fn address(self, source: IpAddr) -> IpAddr {
         match (self, source) {
             (To::Unicast(address) | To::Group(address), _) => address,
             (To::Multicast, IpAddr::V4(_)) => GROUP_V4.into(),
@@ -92,7 +92,7 @@ pub struct VrrpPacket {
 }
 
 /// Receives each packet. It is called by a reader task, so it must not block.
-pub type PacketHandler = Arc<dyn Fn(VrrpPacket) + Send + Sync>;
+pub(crate) type PacketHandler = Arc<dyn Fn(VrrpPacket) + Send + Sync>;
 
 #[derive(Debug, thiserror::Error)]
 pub enum VrrpError {
@@ -157,7 +157,7 @@ impl Listener {
     }
 
     /// Like [`Listener::open`], and also receives the packets to these multicast groups.
-    pub fn open_with_groups(
+    pub(crate) fn open_with_groups(
         ifindex: u32,
         wire: Wire,
         groups: &BTreeSet<IpAddr>,

@@ -15,13 +15,13 @@ const MAX_FOUND: usize = 1020;
 
 /// The last advert that one host sent for one virtual router.
 #[derive(Debug, Clone)]
-pub struct Found {
+pub(crate) struct Found {
     pub repr: Repr,
     pub packet: VrrpPacket,
 }
 
 /// Listens on an interface for this long. Returns the adverts found, sorted by VRID, family and host.
-pub async fn listen(ifindex: u32, duration: Duration) -> Result<Vec<Found>, VrrpError> {
+pub(crate) async fn listen(ifindex: u32, duration: Duration) -> Result<Vec<Found>, VrrpError> {
     let all: Arc<Mutex<BTreeMap<(u8, IpAddr), Found>>> = Arc::default();
     let found = all.clone();
     let handler = Arc::new(move |packet: VrrpPacket| {

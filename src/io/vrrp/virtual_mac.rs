@@ -40,7 +40,7 @@ pub(crate) struct VirtualMacInterfaces {
 }
 
 impl VirtualMacInterfaces {
-    pub fn new(virtual_macs: VirtualMacs) -> VirtualMacInterfaces {
+    pub(crate) fn new(virtual_macs: VirtualMacs) -> VirtualMacInterfaces {
         VirtualMacInterfaces {
             virtual_macs,
             ready: BTreeMap::new(),
@@ -49,18 +49,18 @@ impl VirtualMacInterfaces {
         }
     }
 
-    pub fn get(&self, vip: VipId) -> Option<&VirtualMacInterface> {
+    pub(crate) fn get(&self, vip: VipId) -> Option<&VirtualMacInterface> {
         self.ready.get(&vip)
     }
 
     /// The VIPs that have an interface, or wait for one.
-    pub fn vips(&self) -> impl Iterator<Item = VipId> {
+    pub(crate) fn vips(&self) -> impl Iterator<Item = VipId> {
         self.ready.keys().chain(self.waiting.keys()).copied()
     }
 
     /// Requests the interface that the VIP needs. Returns true if nothing needs to be created.
     /// `host_has`: whether the host has an address from another program.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         vip: &Vip,
         parent: u32,
@@ -81,20 +81,20 @@ impl VirtualMacInterfaces {
     }
 
     /// The VIP's lease was extended. Returns false if the VIP does not wait for an interface.
-    pub fn extend(&mut self, vip: VipId, until: Instant) -> bool {
+    pub(crate) fn extend(&mut self, vip: VipId, until: Instant) -> bool {
         self.waiting.get_mut(&vip).map(|waiting| waiting.until = until).is_some()
     }
 
     /// An interface is ready, or could not be created. Returns the end of the lease of the VIP that waits for it.
     /// `None`: no VIP waits for this interface any more.
-    pub fn finish_request(&mut self, result: &InterfaceResult) -> Option<Instant> {
+    pub(crate) fn finish_request(&mut self, result: &InterfaceResult) -> Option<Instant> {
         let until = self.waiting.get(&result.vip).filter(|waiting| waiting.ticket == result.ticket)?.until;
         self.waiting.remove(&result.vip);
         Some(until)
     }
 
     /// Opens the sockets of an interface that is ready.
-    pub fn open(&mut self, router: &Vrrp, own: &VirtualMac, index: u32) -> Result<(), String> {
+    pub(crate) fn open(&mut self, router: &Vrrp, own: &VirtualMac, index: u32) -> Result<(), String> {
         let sender = Sender::open(index, wire_of(router)).map_err(|error| error.to_string())?;
         // Claims of other hosts are received on the interface below.
         let neighbor = Neighbor::open(index, own.mac, BTreeSet::new(), Arc::new(|_| {}));
@@ -104,28 +104,28 @@ impl VirtualMacInterfaces {
     }
 
     /// Keeps an advert until the interface is ready.
-    pub fn delay_advert(&mut self, vip: VipId, priority: u8) {
+    pub(crate) fn delay_advert(&mut self, vip: VipId, priority: u8) {
         self.delayed_adverts.insert(vip, priority);
     }
 
     /// Returns the priority of the advert that waits for the interface.
-    pub fn take_delayed_advert(&mut self, vip: VipId) -> Option<u8> {
+    pub(crate) fn take_delayed_advert(&mut self, vip: VipId) -> Option<u8> {
         self.delayed_adverts.remove(&vip)
     }
 
     /// The interface does not work: another program has removed it or set it down. The next renewal of the VIP creates
     /// it again.
-    pub fn forget(&mut self, vip: VipId) {
+    pub(crate) fn forget(&mut self, vip: VipId) {
         self.ready.remove(&vip);
     }
 
     /// An interface was deleted.
-    pub fn forget_index(&mut self, index: u32) {
+    pub(crate) fn forget_index(&mut self, index: u32) {
         self.ready.retain(|_, mac_interface| mac_interface.index != index);
     }
 
     /// The VIP's addresses were removed, or will not be added. Removes the interface.
-    pub fn remove(&mut self, vip: VipId) {
+    pub(crate) fn remove(&mut self, vip: VipId) {
         self.ready.remove(&vip);
         self.waiting.remove(&vip);
         self.delayed_adverts.remove(&vip);
@@ -133,18 +133,18 @@ impl VirtualMacInterfaces {
     }
 
     /// See [`VirtualMacs::rewrite_rules`].
-    pub fn rewrite_rules(&self) {
+    pub(crate) fn rewrite_rules(&self) {
         self.virtual_macs.rewrite_rules();
     }
 
-    pub fn close(self) {
+    pub(crate) fn close(self) {
         self.virtual_macs.close();
     }
 }
 
 /// The interface that a VIP with a virtual MAC needs. `parent`: index of the interface on which it is created.
 #[must_use]
-pub fn interface_request(vip: &Vip, own: &VirtualMac, parent: u32) -> InterfaceRequest {
+pub(crate) fn interface_request(vip: &Vip, own: &VirtualMac, parent: u32) -> InterfaceRequest {
     let VirtualMac { interface, mac } = own;
     let on_it = vip.all().filter(|address| address.interface.is_none());
     let addrs = on_it.map(Address::ip).collect();

@@ -24,7 +24,7 @@ const MAX_COMMANDS_PER_UPDATE: usize = 16;
 
 /// An interface with a virtual MAC for a VIP.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InterfaceRequest {
+pub(crate) struct InterfaceRequest {
     pub vip: VipId,
     /// Index of the interface on which it is created.
     pub parent: u32,
@@ -36,7 +36,7 @@ pub struct InterfaceRequest {
 
 /// The result of [`VirtualMacs::make`].
 #[derive(Debug)]
-pub struct InterfaceResult {
+pub(crate) struct InterfaceResult {
     pub vip: VipId,
     /// The ticket that [`VirtualMacs::make`] returned.
     pub ticket: u64,
@@ -45,7 +45,7 @@ pub struct InterfaceResult {
 }
 
 /// Receives the results. It is called by the thread, so it must not block.
-pub type ResultHandler = Arc<dyn Fn(InterfaceResult) + Send + Sync>;
+pub(crate) type ResultHandler = Arc<dyn Fn(InterfaceResult) + Send + Sync>;
 
 enum Command {
     Make(InterfaceRequest, u64),
@@ -54,7 +54,7 @@ enum Command {
 }
 
 /// Queues commands for the thread.
-pub struct VirtualMacs {
+pub(crate) struct VirtualMacs {
     handle_result: ResultHandler,
     /// Interfaces of the previous incarnation that this one resumes.
     resumed: Vec<InterfaceRequest>,
@@ -74,7 +74,7 @@ impl std::fmt::Debug for VirtualMacs {
 }
 
 /// Removes the interfaces of earlier incarnations, except those that this one resumes.
-pub async fn sweep(resumed: &[InterfaceRequest]) -> Result<(), MacvlanError> {
+pub(crate) async fn sweep(resumed: &[InterfaceRequest]) -> Result<(), MacvlanError> {
     let names: Vec<&str> = resumed.iter().map(|request| request.name.as_str()).collect();
     let swept = macvlan::sweep(&names).await?;
     for name in &swept {
@@ -89,12 +89,12 @@ pub async fn sweep(resumed: &[InterfaceRequest]) -> Result<(), MacvlanError> {
 impl VirtualMacs {
     /// The thread starts with the first command, because most hosts do not need it.
     #[must_use]
-    pub fn new(resumed: Vec<InterfaceRequest>, handle_result: ResultHandler) -> VirtualMacs {
+    pub(crate) fn new(resumed: Vec<InterfaceRequest>, handle_result: ResultHandler) -> VirtualMacs {
         VirtualMacs { handle_result, resumed, tickets: 0, thread: None }
     }
 
     /// Creates an interface. Returns a ticket, which the result will contain.
-    pub fn make(&mut self, request: InterfaceRequest) -> Result<u64, String> {
+    pub(crate) fn make(&mut self, request: InterfaceRequest) -> Result<u64, String> {
         self.tickets += 1;
         let thread = match &mut self.thread {
             Some(thread) => thread,
@@ -106,7 +106,7 @@ impl VirtualMacs {
     }
 
     /// Removes the interface of a VIP. Must be called once its addresses are gone. A missing interface is not an error.
-    pub fn remove(&mut self, vip: VipId) {
+    pub(crate) fn remove(&mut self, vip: VipId) {
         if self.thread.is_none() && self.resumed.iter().any(|request| request.vip == vip) {
             self.thread = start(self.resumed.clone(), self.handle_result.clone()).ok();
         }
@@ -120,7 +120,7 @@ impl VirtualMacs {
     }
 
     /// Writes the source MAC rules again, because another program may have changed them.
-    pub fn rewrite_rules(&self) {
+    pub(crate) fn rewrite_rules(&self) {
         // A resumed interface is made again, so there are no rules without a thread.
         if let Some(thread) = &self.thread {
             let _ = thread.commands.try_send(Command::RewriteRules);
@@ -128,7 +128,7 @@ impl VirtualMacs {
     }
 
     /// Returns when all commands have been carried out.
-    pub fn close(self) {
+    pub(crate) fn close(self) {
         if let Some(Thread { commands, handle }) = self.thread {
             drop(commands);
             let _ = handle.join();

@@ -7,7 +7,7 @@ use crate::value::{invalid, net};
 use std::net::IpAddr;
 
 /// `None`: the address is invalid, which is reported.
-pub fn read(statement: &Statement, findings: &mut Findings) -> Option<Address> {
+pub(crate) fn read(statement: &Statement, findings: &mut Findings) -> Option<Address> {
     let (ip, length) =
         statement.key.split_once('/').map_or((statement.key.as_str(), None), |(ip, n)| (ip, Some(n)));
     let Ok(ip) = ip.parse::<IpAddr>() else {

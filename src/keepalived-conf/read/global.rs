@@ -9,7 +9,7 @@ use crate::value::{address, boolean, command, invalid, number, seconds, text, us
 use std::net::IpAddr;
 use std::time::Duration;
 
-pub fn read(global: &mut Global, statement: &Statement, findings: &mut Findings) {
+pub(crate) fn read(global: &mut Global, statement: &Statement, findings: &mut Findings) {
     global.comments.extend(all_comments(statement));
     for inner in statement.inner() {
         keyword(global, inner, findings);
@@ -118,18 +118,18 @@ fn fifo(global: &mut Global, s: &Statement, findings: &mut Findings) {
 }
 
 /// The group to which adverts are sent.
-pub fn multicast(s: &Statement, findings: &mut Findings) -> Option<(At, IpAddr)> {
+pub(crate) fn multicast(s: &Statement, findings: &mut Findings) -> Option<(At, IpAddr)> {
     let group = text(findings, s).and_then(|word| address(findings, s, word))?;
     Some((s.at.clone(), group))
 }
 
-pub fn version(s: &Statement, findings: &mut Findings) -> Option<u8> {
+pub(crate) fn version(s: &Statement, findings: &mut Findings) -> Option<u8> {
     number(findings, s, 2..=3).and_then(|version| u8::try_from(version).ok())
 }
 
 /// Reads the keywords for announcements and timers, of `global_defs` or of an instance. Only `garp_master_refresh` is
 /// translated, and returned. `key` is the keyword without `vrrp_`.
-pub fn announcements(s: &Statement, key: &str, findings: &mut Findings) -> Option<Duration> {
+pub(crate) fn announcements(s: &Statement, key: &str, findings: &mut Findings) -> Option<Duration> {
     let explanation = "a new master announces each address ten times within five seconds";
     match key {
         "garp_master_refresh" => return seconds(findings, s, 0.0..=86400.0),

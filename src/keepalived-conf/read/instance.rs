@@ -7,7 +7,7 @@ use crate::model::{AuthHmac, Instance, Model, Peer};
 use crate::tree::Statement;
 use crate::value::{address, boolean, invalid, number, seconds, text};
 
-pub fn read(model: &mut Model, statement: &Statement, findings: &mut Findings) {
+pub(crate) fn read(model: &mut Model, statement: &Statement, findings: &mut Findings) {
     let Some(name) = single_name(statement, findings) else { return };
     if model.instances.iter().any(|instance| instance.name == name) {
         let what = format!("there is already an instance {name}");

@@ -16,7 +16,7 @@ use crate::value::{boolean, command, invalid};
 use std::collections::BTreeSet;
 
 /// Reads the whole file.
-pub fn model(mut statements: Vec<Statement>, findings: &mut Findings) -> Model {
+pub(crate) fn model(mut statements: Vec<Statement>, findings: &mut Findings) -> Model {
     let mut model = Model::default();
     routing::add_rule_priorities(&mut statements, findings);
     for statement in &statements {

@@ -170,7 +170,7 @@ fn route_type(word: &str) -> Option<&str> {
 }
 
 /// Translates a route. `None`: it is invalid, which is reported.
-pub fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEntry> {
+pub(crate) fn route(statement: &Statement, findings: &mut Findings) -> Option<RoutingEntry> {
     let mut line = Line::new(statement, findings);
     let (mut kind, mut to, mut rest, mut after_nexthop) = (None, None, Vec::<String>::new(), false);
     let (mut is_tracked, mut has_dev) = (true, false);
@@ -272,7 +272,7 @@ fn is_destination(word: &str) -> bool {
 }
 
 /// Translates a rule. `None`: it is invalid, which is reported.
-pub fn rule(statement: &Statement, findings: &mut Findings) -> Option<RoutingEntry> {
+pub(crate) fn rule(statement: &Statement, findings: &mut Findings) -> Option<RoutingEntry> {
     let mut line = Line::new(statement, findings);
     let mut translated: Vec<String> = Vec::new();
     let (mut priority, mut goto, mut actions) = (None, None, 0);
@@ -330,7 +330,7 @@ pub fn rule(statement: &Statement, findings: &mut Findings) -> Option<RoutingEnt
 
 /// Adds a priority to each rule without one: 16384, 16383 and so on in the order of the file, separately for IPv4 and IPv6.
 /// keepalived does the same.
-pub fn add_rule_priorities(statements: &mut [Statement], findings: &mut Findings) {
+pub(crate) fn add_rule_priorities(statements: &mut [Statement], findings: &mut Findings) {
     let mut next = [16384_i64; 2];
     for statement in statements {
         let is_instance = statement.key == "vrrp_instance";

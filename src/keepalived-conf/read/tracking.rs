@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// Reads a `vrrp_script`, `vrrp_track_process` or `track_file`.
-pub fn tracker(model: &mut Model, statement: &Statement, findings: &mut Findings) {
+pub(crate) fn tracker(model: &mut Model, statement: &Statement, findings: &mut Findings) {
     let Some(name) = name(statement, findings) else { return };
     let kind = statement.key.as_str();
     let mut tracker = Tracker {
@@ -194,7 +194,7 @@ fn tcp_address(s: &Statement, findings: &mut Findings) -> Option<SocketAddr> {
 }
 
 /// Reads the lines of a `track_…` block into `tracks`. `known` is everything that can be tracked by name.
-pub fn read_tracks(
+pub(crate) fn read_tracks(
     tracks: &mut Vec<Track>,
     known: &[Tracker],
     statement: &Statement,
@@ -231,7 +231,7 @@ pub fn read_tracks(
 }
 
 /// Checks a `track_bfd` block, which is not translated. `known`: the names of all `bfd_instance` above it.
-pub fn track_bfd(known: &[String], level: &Level, statement: &Statement, findings: &mut Findings) {
+pub(crate) fn track_bfd(known: &[String], level: &Level, statement: &Statement, findings: &mut Findings) {
     let mut seen = BTreeSet::new();
     for line in statement.inner() {
         if !known.contains(&line.key) {

@@ -21,7 +21,7 @@ pub(super) struct Stopped<'a> {
 
 impl Stopped<'_> {
     /// `None`: the daemon runs, or other voters would have to agree, or this user cannot read the state.
-    pub fn find(paths: &Paths) -> Option<Stopped<'_>> {
+    pub(crate) fn find(paths: &Paths) -> Option<Stopped<'_>> {
         let answer = control::ask(&paths.socket, &Request::Tokens(TokenRequest::List), ANSWER_TIMEOUT);
         if !matches!(answer, Err(ControlError::NotRunning(_) | ControlError::Stale(_))) {
             return None;
@@ -35,12 +35,12 @@ impl Stopped<'_> {
         (needs_no_other && document.may_manage(me)).then_some(Stopped { state_dir, me, document })
     }
 
-    pub fn list(&self) -> Vec<TokenSummary> {
+    pub(crate) fn list(&self) -> Vec<TokenSummary> {
         summaries(&with_waiting(&self.document, self.state_dir))
     }
 
     /// Lets the change wait for the daemon. Returns the answer that the daemon would give.
-    pub fn change(&self, request: TokenRequest) -> Result<String, String> {
+    pub(crate) fn change(&self, request: TokenRequest) -> Result<String, String> {
         let Some(TokenChange { id, edit, done, .. }) = TokenChange::of(request) else {
             return Ok(String::new());
         };

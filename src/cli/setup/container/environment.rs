@@ -117,7 +117,7 @@ impl Environment {
     ///
     /// # Errors
     /// Returns a line for each mistake.
-    pub fn read(variables: impl Iterator<Item = (String, String)>) -> Result<Environment, String> {
+    pub(crate) fn read(variables: impl Iterator<Item = (String, String)>) -> Result<Environment, String> {
         let is_own = |name: &str| {
             name == "SERVERS" || name.starts_with("HACLUSTERD_") || name.starts_with("KEEPALIVED_")
         };

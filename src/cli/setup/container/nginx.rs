@@ -69,14 +69,14 @@ enum State {
 }
 
 impl Keeper {
-    pub fn start() -> Keeper {
+    pub(crate) fn start() -> Keeper {
         let state = Arc::new(Mutex::new(State::Stopped));
         let shared = state.clone();
         Keeper { state, thread: thread::spawn(move || keep_running(&shared)) }
     }
 
     /// Stops nginx for good. `gently`: nginx accepts no new connections, and ends after its last request.
-    pub fn finish(self, gently: bool) {
+    pub(crate) fn finish(self, gently: bool) {
         let before = std::mem::replace(
             &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner),
             State::Finished,

@@ -59,7 +59,7 @@ fn failed(error: impl ToString) -> Failure {
 
 impl Search<'_> {
     /// Returns once the state directory has the node.
-    pub fn run(args: &Args, paths: &Paths) -> Result<Found, Failure> {
+    pub(crate) fn run(args: &Args, paths: &Paths) -> Result<Found, Failure> {
         let mut search = Search { args, paths, token: None, creator: None, obstacles: Vec::new() };
         let runtime = runtime()?;
         prompt::waiting(&format!("for {}", args.peers[0]), || runtime.block_on(search.repeat()))

@@ -30,7 +30,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Changes nothing.
-    pub fn new(running: Running, snapshot: &Snapshot, paths: &Paths) -> Result<Plan, String> {
+    pub(crate) fn new(running: Running, snapshot: &Snapshot, paths: &Paths) -> Result<Plan, String> {
         let (source, _) = super::member(&paths.socket).ok_or(NO_CLUSTER)?;
         let node = match &source {
             Source::Migrated { node, membership, .. } if membership.is_complete => {
@@ -65,12 +65,12 @@ impl Plan {
         Ok(Plan { running, text, config, finished, state_dir: paths.state_dir.clone(), has_scripts })
     }
 
-    pub fn text(&self) -> &str {
+    pub(crate) fn text(&self) -> &str {
         &self.text
     }
 
     /// The configuration after the last host has finished.
-    pub fn final_config(&self, snapshot: &Snapshot) -> Config {
+    pub(crate) fn final_config(&self, snapshot: &Snapshot) -> Config {
         match self.config.settings {
             0 => settings::for_cluster(self.config.clone(), snapshot),
             _ => self.config.clone(),
@@ -78,7 +78,7 @@ impl Plan {
     }
 
     /// A line for each change.
-    pub fn changes(&self) -> Vec<String> {
+    pub(crate) fn changes(&self) -> Vec<String> {
         let Running { path, state_dir, .. } = &self.running;
         let mut all = vec![
             format!(
@@ -114,7 +114,7 @@ impl Plan {
     }
 
     /// The daemon does the rest, once it finds the last file.
-    pub fn store(&self) -> Result<(), String> {
+    pub(crate) fn store(&self) -> Result<(), String> {
         StateDir::lock(&self.state_dir).map_err(|error| error.to_string())?;
         replace_config(self.finished.config(), &self.text)?;
         init::note_applied(&self.text, &self.running.state_dir)?;

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub struct Listing<'a> {
+pub(crate) struct Listing<'a> {
     args: &'a Args,
     journal: &'a Journal,
     /// Names by ID. Includes VIPs that are no longer configured.
@@ -23,14 +23,14 @@ pub struct Listing<'a> {
 }
 
 impl<'a> Listing<'a> {
-    pub fn new(args: &'a Args, journal: &'a Journal) -> Listing<'a> {
+    pub(crate) fn new(args: &'a Args, journal: &'a Journal) -> Listing<'a> {
         let mut listing = Listing { args, journal, vips: BTreeMap::new(), records: 0, last: Duration::ZERO };
         listing.learn(journal.header());
         listing
     }
 
     /// Prints the records from the line `first` on, as far as the options select them.
-    pub fn print_from(&mut self, first: usize, mut print: impl FnMut(&str)) {
+    pub(crate) fn print_from(&mut self, first: usize, mut print: impl FnMut(&str)) {
         for record in self.journal.records() {
             if record.since.zip(self.args.until).is_some_and(|(since, until)| since > until) {
                 return;
@@ -59,7 +59,7 @@ impl<'a> Listing<'a> {
         }
     }
 
-    pub fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let (node, writer) = (self.journal.node().unwrap_or("the node"), self.journal.writer());
         let (records, time) = (self.records, milliseconds(self.last));
         let text = format!(
@@ -68,7 +68,7 @@ impl<'a> Listing<'a> {
         format!("\n{}\n", printable(&text))
     }
 
-    pub fn vip_names(&self) -> Vec<String> {
+    pub(crate) fn vip_names(&self) -> Vec<String> {
         self.vips.values().cloned().collect()
     }
 

@@ -12,7 +12,7 @@ use haclusterd_proto::{MacAddr, NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names that appeared in the journal so far.
-pub struct Names {
+pub(crate) struct Names {
     started: Instant,
     own: NodeId,
     nodes: BTreeMap<NodeId, String>,
@@ -23,7 +23,7 @@ pub struct Names {
 }
 
 /// An action in words.
-pub struct Description {
+pub(crate) struct Description {
     /// `None`: the action is not about a single VIP.
     pub vip: Option<VipId>,
     /// The action is repeated all the time, and changes nothing.
@@ -32,7 +32,7 @@ pub struct Description {
 }
 
 impl Names {
-    pub fn new(header: &Header) -> Names {
+    pub(crate) fn new(header: &Header) -> Names {
         let mut names = Names {
             started: header.started,
             own: header.config.record.node,
@@ -45,7 +45,7 @@ impl Names {
     }
 
     /// Takes new names from an input.
-    pub fn learn(&mut self, input: &Input) {
+    pub(crate) fn learn(&mut self, input: &Input) {
         match input {
             Input::Member(record) => drop(self.nodes.insert(record.node, record.name.clone())),
             Input::Reconfigure(config) => self.learn_config(config),
@@ -60,15 +60,15 @@ impl Names {
     }
 
     /// Milliseconds since the daemon started.
-    pub fn time(&self, at: Instant) -> String {
+    pub(crate) fn time(&self, at: Instant) -> String {
         super::milliseconds(at.since(self.started))
     }
 
-    pub fn vips(&self) -> impl Iterator<Item = (VipId, String)> {
+    pub(crate) fn vips(&self) -> impl Iterator<Item = (VipId, String)> {
         self.vips.iter().map(|(vip, name)| (*vip, name.clone()))
     }
 
-    pub fn vip(&self, vip: VipId) -> String {
+    pub(crate) fn vip(&self, vip: VipId) -> String {
         self.vips.get(&vip).cloned().unwrap_or_else(|| vip.to_string())
     }
 
@@ -76,7 +76,7 @@ impl Names {
         self.nodes.get(&node).cloned().unwrap_or_else(|| node.short())
     }
 
-    pub fn owner(&self, owner: Owner) -> String {
+    pub(crate) fn owner(&self, owner: Owner) -> String {
         match owner {
             Owner::Nobody => "nobody".into(),
             Owner::Us { term, .. } => format!("{} (term {term})", self.node(self.own)),
@@ -84,7 +84,7 @@ impl Names {
         }
     }
 
-    pub fn describe_input(&self, input: &Input) -> String {
+    pub(crate) fn describe_input(&self, input: &Input) -> String {
         match input {
             Input::Deadline => "deadline".into(),
             Input::Message { from, message } => {
@@ -196,7 +196,7 @@ impl Names {
     }
 
     /// Describes an action, and remembers which VIPs are installed.
-    pub fn describe_action(&mut self, action: &Action) -> Description {
+    pub(crate) fn describe_action(&mut self, action: &Action) -> Description {
         let (vip, is_routine, text) = match action {
             Action::Send { to, message } => {
                 (None, true, format!("{} to {}", message_kind(message), self.node(*to)))

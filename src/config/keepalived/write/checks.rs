@@ -9,16 +9,16 @@ use std::time::Duration;
 
 /// The name of each check in the haclusterd.toml, by its kind and its name in the keepalived.conf; and whether
 /// the checks have the weights of their first tracks.
-pub struct Names(BTreeMap<(u8, String), String>, bool);
+pub(crate) struct Names(BTreeMap<(u8, String), String>, bool);
 
 impl Names {
     /// The name of the tracked check. `None`: it is left out.
-    pub fn of(&self, track: &Track) -> Option<&String> {
+    pub(crate) fn of(&self, track: &Track) -> Option<&String> {
         self.0.get(&key(track.kind, &track.name))
     }
 
     /// The value of the key `track`.
-    pub fn list(&self, tracks: &[Track]) -> Vec<toml::Value> {
+    pub(crate) fn list(&self, tracks: &[Track]) -> Vec<toml::Value> {
         let named = tracks.iter().filter_map(|track| Some((track, self.of(track)?)));
         let one = |(track, name): (&Track, &String)| match track.weight {
             None if !track.reverse => toml::Value::from(name.clone()),
@@ -40,7 +40,7 @@ fn key(kind: TrackKind, name: &str) -> (u8, String) {
 
 impl Doc<'_> {
     /// What an instance and its sync group track. In a group, weights count as 0, unless it has `sync_group_tracking_weight`.
-    pub fn tracks(&mut self, model: &Model, instance: &Instance) -> Vec<Track> {
+    pub(crate) fn tracks(&mut self, model: &Model, instance: &Instance) -> Vec<Track> {
         let group = model.groups.iter().find(|group| group.has(&instance.name));
         let mut tracks = instance.tracks.clone();
         if group.is_some_and(|group| !group.keeps_weights) {
@@ -73,7 +73,7 @@ impl Doc<'_> {
 
     /// Writes a check for everything that is tracked. `with_weights`: each check gets the first weight that `tracked` gives
     /// it, so that VIPs of a cluster need no key `checks` if they all agree.
-    pub fn checks<'t>(
+    pub(crate) fn checks<'t>(
         &mut self,
         model: &Model,
         tracked: impl Iterator<Item = &'t Track>,
@@ -201,7 +201,7 @@ impl Doc<'_> {
     }
 
     /// The time, rounded and limited to what haclusterd accepts. A change is reported.
-    pub fn limited(&mut self, at: &At, key: &str, configured: Duration) -> Duration {
+    pub(crate) fn limited(&mut self, at: &At, key: &str, configured: Duration) -> Duration {
         let millis = Duration::from_millis(u64::try_from(configured.as_millis()).unwrap_or(u64::MAX));
         let limited = millis.clamp(Duration::from_millis(10), Duration::from_secs(600));
         if limited != configured {
@@ -233,19 +233,19 @@ impl Doc<'_> {
 }
 
 /// The weight of a tracked check: the one in the `track_…` block, its own, or keepalived's default.
-pub fn weight(model: &Model, track: &Track) -> i32 {
+pub(crate) fn weight(model: &Model, track: &Track) -> i32 {
     let known = tracker(model, track);
     let default = known.map_or(0, |known| known.watch.default_weight());
     track.weight.or_else(|| known?.weight).unwrap_or(default)
 }
 
 /// The weight of a tracked check, and whether it is reversed.
-pub fn effect(model: &Model, track: &Track) -> (i32, bool) {
+pub(crate) fn effect(model: &Model, track: &Track) -> (i32, bool) {
     let inherits_reverse = track.weight.is_none() && tracker(model, track).is_some_and(|known| known.reverse);
     (weight(model, track), track.reverse || inherits_reverse)
 }
 
-pub fn is_same_check(one: &Track, other: &Track) -> bool {
+pub(crate) fn is_same_check(one: &Track, other: &Track) -> bool {
     one.kind == other.kind && one.name == other.name
 }
 

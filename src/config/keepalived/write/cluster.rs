@@ -10,7 +10,7 @@ use keepalived_conf::Kind;
 use keepalived_conf::model::{Group, Instance, Model, Notify, RoutingEntry, Track, TrackKind};
 use std::time::Duration;
 
-pub fn write(doc: &mut Doc<'_>, model: &Model) {
+pub(crate) fn write(doc: &mut Doc<'_>, model: &Model) {
     let (instances, has_mail) = begin(doc, model, |_| true);
     let written =
         write_vips(doc, model, &instances, Some(has_mail && model.global.smtp_alert.unwrap_or(false)));
@@ -27,7 +27,7 @@ pub fn write(doc: &mut Doc<'_>, model: &Model) {
 
 /// Writes VIPs and virtual routers with the same addresses. Only the virtual routers get notifications, because VRRP decides
 /// until they are removed.
-pub fn write_both(doc: &mut Doc<'_>, model: &Model) {
+pub(crate) fn write_both(doc: &mut Doc<'_>, model: &Model) {
     for instance in model.instances.iter().filter(|instance| stays_router(model, instance)) {
         let what = format!("{} stays a virtual router", instance.name);
         let remedy = "a VIP of a cluster needs an address; remove use_vmac, no_accept and vrrp_strict from it and its sync group";
@@ -43,7 +43,7 @@ pub fn write_both(doc: &mut Doc<'_>, model: &Model) {
 }
 
 /// Whether the instance, or another one of its sync group, needs something that a VIP of a cluster lacks.
-pub fn stays_router(model: &Model, instance: &Instance) -> bool {
+pub(crate) fn stays_router(model: &Model, instance: &Instance) -> bool {
     let group = model.groups.iter().find(|group| group.has(&instance.name));
     let is_with_it =
         |other: &&Instance| other.name == instance.name || group.is_some_and(|group| group.has(&other.name));

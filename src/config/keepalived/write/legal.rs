@@ -12,7 +12,11 @@ const MAX_ROUNDS: usize = 30;
 
 /// Returns the text without the lines that [`Config::parse`] rejects, and the configuration that the rest gives. `None`: too
 /// much is rejected, which is a fatal finding.
-pub fn remove_invalid(mut text: String, file: &Path, findings: &mut Findings) -> (String, Option<Config>) {
+pub(crate) fn remove_invalid(
+    mut text: String,
+    file: &Path,
+    findings: &mut Findings,
+) -> (String, Option<Config>) {
     let at = At { file: Rc::new(file.to_owned()), line: 0 };
     for _ in 0..MAX_ROUNDS {
         let problems = match parse_in_parts(&text, file).map_or_else(|| Config::parse(&text, file), Ok) {

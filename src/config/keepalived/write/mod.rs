@@ -57,7 +57,12 @@ const TWO_MASTERS: &str = "next to keepalived, there would be two masters";
 
 /// Returns a text that [`Config::parse`] accepts, and the configuration that it gives. `None`: too much of the file cannot
 /// be translated, which is a fatal finding.
-pub fn write(model: &Model, mode: Mode, node: &Node, findings: &mut Findings) -> (String, Option<Config>) {
+pub(crate) fn write(
+    model: &Model,
+    mode: Mode,
+    node: &Node,
+    findings: &mut Findings,
+) -> (String, Option<Config>) {
     let mut doc = Doc {
         text: String::new(),
         node,

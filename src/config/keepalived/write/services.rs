@@ -32,7 +32,7 @@ const UNTRANSLATED: [(&str, &str); 10] = [
 #[derive(Clone, Copy)]
 struct Keys<'m>(&'m [&'m Settings]);
 
-pub fn write(doc: &mut Doc<'_>, model: &Model) {
+pub(crate) fn write(doc: &mut Doc<'_>, model: &Model) {
     write_ipvs(doc, model);
     for server in model.virtual_servers.iter().filter(|server| !server.real_servers.is_empty()) {
         write_service(doc, model, server);

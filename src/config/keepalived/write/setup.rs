@@ -5,7 +5,7 @@ use keepalived_conf::At;
 use keepalived_conf::model::{Command, Model};
 use std::time::Duration;
 
-pub fn write(doc: &mut Doc<'_>, model: &Model) {
+pub(crate) fn write(doc: &mut Doc<'_>, model: &Model) {
     let global = &model.global;
     script(doc, "start", global.startup_script.as_ref(), global.startup_timeout);
     // The tables stop in the opposite order, so this script runs last.

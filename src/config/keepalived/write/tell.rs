@@ -7,7 +7,7 @@ use keepalived_conf::model::{Command, Mail, Model, Notify};
 
 impl Doc<'_> {
     /// Writes the `notify…` keys of a table. `alert` is the default of `smtp_alert`.
-    pub fn notify(&mut self, notify: &Notify, alert: bool) {
+    pub(crate) fn notify(&mut self, notify: &Notify, alert: bool) {
         let user = notify.programs.iter().find_map(|(_, command)| command.user.clone());
         for (key, command) in &notify.programs {
             if command.user == user {
@@ -26,7 +26,7 @@ impl Doc<'_> {
     }
 
     /// Writes a notify program with its user.
-    pub fn program(&mut self, key: &str, command: &Command) {
+    pub(crate) fn program(&mut self, key: &str, command: &Command) {
         let mut program = toml::Table::new();
         program.insert("command".into(), self.command(command).into());
         program.insert("user".into(), command.user.clone().unwrap_or_default().into());
@@ -34,7 +34,7 @@ impl Doc<'_> {
     }
 
     /// Writes `[mail]`. Returns false if there is no mail server or no valid recipient.
-    pub fn mail(&mut self, model: &Model) -> bool {
+    pub(crate) fn mail(&mut self, model: &Model) -> bool {
         let global = &model.global;
         let mail = &global.mail;
         let to = self.recipients(mail);
@@ -81,7 +81,7 @@ impl Doc<'_> {
     }
 
     /// Writes `[notify]`.
-    pub fn fifo(&mut self, model: &Model) {
+    pub(crate) fn fifo(&mut self, model: &Model) {
         let Some(fifo) = &model.global.fifo else { return };
         self.table("[notify]", &[]);
         self.key("fifo", fifo.clone());

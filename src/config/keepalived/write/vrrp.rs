@@ -15,7 +15,7 @@ use keepalived_conf::Kind;
 use keepalived_conf::model::{AuthHmac, Global, Instance, Model, Peer, Track, TrackKind};
 use std::time::Duration;
 
-pub fn write(doc: &mut Doc<'_>, model: &Model) {
+pub(crate) fn write(doc: &mut Doc<'_>, model: &Model) {
     doc.head(model);
     let has_mail = doc.mail(model);
     doc.fifo(model);
@@ -24,7 +24,7 @@ pub fn write(doc: &mut Doc<'_>, model: &Model) {
 
 /// Writes the checks, groups and virtual routers. `has_mail`: there is a mail server. `of_vips`: what the VIPs with the same
 /// addresses track. Returns all that is tracked, and the names of the checks.
-pub fn routers(
+pub(crate) fn routers(
     doc: &mut Doc<'_>,
     model: &Model,
     has_mail: bool,

@@ -60,7 +60,7 @@ fn scope(key: &KeySpec) -> String {
     if level == Level::OLDEST { scope.to_owned() } else { format!("{scope}; level {level}") }
 }
 
-pub fn man_page() -> String {
+pub(crate) fn man_page() -> String {
     let mut page = Roff::new();
     page.control("TH", ["haclusterd.toml", "5"]);
     page.control("SH", ["NAME"]).text([roman("haclusterd.toml - configuration of haclusterd")]);
@@ -97,7 +97,7 @@ fn inlines(markdown: &str) -> Vec<Inline> {
 }
 
 #[cfg(test)]
-pub fn markdown() -> String {
+pub(crate) fn markdown() -> String {
     let mut page = INTRODUCTION.join("\n\n") + "\n";
     assert_eq!(tables().count(), TABLES.len() - 1, "begin the doc comment of each table with its header");
     for (header, about, rows) in tables() {

@@ -37,16 +37,16 @@ macro_rules! keys {
         $key:ident($name:literal, $scope:ident $(, $flag:ident)*) $(: $type:ty = $parser:expr)?
         $(, $column:ident($value:expr))*;
     )*})*) => {
-        $(pub mod $table {
+        $(pub(crate) mod $table {
             use super::*;
 
-            $(pub const $key: &Key<$(Parser<$type>)?> = &Key {
+            $(pub(crate) const $key: &Key<$(Parser<$type>)?> = &Key {
                 spec: KeySpec::new($name, concat!($prefix, $name), Scope::$scope, concat!($($doc),*))
                     .flags(&[$(Flag::$flag),*])
                     $(.$column($value))*,
                 parser: { $(|value| $parser(value))? },
             };)*
-            pub const ALL: &[&KeySpec] = &[$(&$key.spec),*];
+            pub(crate) const ALL: &[&KeySpec] = &[$(&$key.spec),*];
         })*
         pub(super) static TABLES: &[&[&KeySpec]] = &[$($table::ALL),*];
         /// The doc comment of each of [`TABLES`].

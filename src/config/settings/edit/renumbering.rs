@@ -18,7 +18,7 @@ pub(super) struct Renumbering<'a> {
 }
 
 impl<'a> Renumbering<'a> {
-    pub fn new(old: &'a Shared, new: &'a Shared, present: &'a Shared) -> Renumbering<'a> {
+    pub(crate) fn new(old: &'a Shared, new: &'a Shared, present: &'a Shared) -> Renumbering<'a> {
         let mut by_address = BTreeMap::new();
         for (at, vip) in old.vips.iter().enumerate() {
             by_address.extend(vip.table.nets().into_iter().map(|net| (net, at)));
@@ -33,7 +33,7 @@ impl<'a> Renumbering<'a> {
     }
 
     /// The position in the old file of the VIP that `vip` was. `None`: it is a new one, or that is unclear.
-    pub fn predecessor(&self, vip: &SharedVip) -> Option<usize> {
+    pub(crate) fn predecessor(&self, vip: &SharedVip) -> Option<usize> {
         // A name only identifies a VIP whose addresses are gone from the file.
         let is_gone = |at: &usize| self.new.find(&self.old.vips[*at]).is_none();
         if let Some(at) = self.old.named(vip).filter(is_gone) {
@@ -50,7 +50,7 @@ impl<'a> Renumbering<'a> {
     }
 
     /// A warning if the VIP at `position` gets the keys of the `old` one, although they share neither name, address nor place.
-    pub fn warn_of_guess(&self, vip: &SharedVip, position: usize, old: &SharedVip) -> Option<String> {
+    pub(crate) fn warn_of_guess(&self, vip: &SharedVip, position: usize, old: &SharedVip) -> Option<String> {
         let is_clear = old.name == vip.name
             || self.with_address_of(vip).is_some()
             || self.old.find(old) == Some(position);
@@ -66,14 +66,14 @@ impl<'a> Renumbering<'a> {
     }
 
     /// A warning if an added VIP gets an address of another one, but not its keys.
-    pub fn warn_of_added(&self, vip: &SharedVip) -> Option<String> {
+    pub(crate) fn warn_of_added(&self, vip: &SharedVip) -> Option<String> {
         let old = &self.old.vips[self.with_address_of(vip)?];
         let keys = self.keys_only_in_settings(old)?;
         Some(format!("vip {} is added without {keys} of vip {}; {REMEDY}", vip.name, old.name))
     }
 
     /// A warning if a VIP ends with keys that the file never had, and another one may be meant to replace it.
-    pub fn warn_of_removed(&self, vip: &SharedVip, is_any_added: bool) -> Option<String> {
+    pub(crate) fn warn_of_removed(&self, vip: &SharedVip, is_any_added: bool) -> Option<String> {
         let at = self.old.find(vip)?;
         let keys = self.keys_only_in_settings(&self.old.vips[at])?;
 

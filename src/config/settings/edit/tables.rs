@@ -14,7 +14,7 @@ use std::path::Path;
 use toml::Value;
 
 /// The two keys that `profile` stands for.
-pub const TIMERS: [&str; 2] = [key::cluster::ADVERT_INTERVAL.name(), key::cluster::LEASE.name()];
+pub(crate) const TIMERS: [&str; 2] = [key::cluster::ADVERT_INTERVAL.name(), key::cluster::LEASE.name()];
 
 /// The tables of a file, or of the cluster settings, that are the same on all nodes.
 #[derive(Debug, Clone, PartialEq)]
@@ -57,7 +57,7 @@ impl Shared {
     ///
     /// # Errors
     /// If they have mistakes.
-    pub fn of_file(text: &str, path: &Path) -> Result<Shared, ConfigError> {
+    pub(crate) fn of_file(text: &str, path: &Path) -> Result<Shared, ConfigError> {
         let root = syntax(text, path)?;
         let (cluster, vips) = for_node::shared_tables(&root, Problems::new(text, path))?;
         Ok(Shared::new(&cluster, &vips, &parsed::plain_table(&root)))
@@ -107,7 +107,7 @@ impl Shared {
     ///
     /// # Errors
     /// If this release cannot read them.
-    pub fn of_settings(text: &str) -> Result<Shared, ConfigError> {
+    pub(crate) fn of_settings(text: &str) -> Result<Shared, ConfigError> {
         Shared::of_parsed(&ParsedSettings::of_text(text)?)
     }
 
@@ -125,19 +125,19 @@ impl Shared {
 
     /// The VIPs whose tables only have keys of one host. [`Shared::extract`] leaves these keys out.
     #[must_use]
-    pub fn only_for_host(&self) -> Vec<VipId> {
+    pub(crate) fn only_for_host(&self) -> Vec<VipId> {
         self.vips.iter().filter(|vip| vip.is_only_for_host).map(|vip| vip.id).collect()
     }
 
     /// Whether the text has neither `[cluster]` nor `[[vip]]`.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         !self.has_cluster && self.vips.is_empty()
     }
 
     /// The number of VIPs.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.vips.len()
     }
 
@@ -158,12 +158,12 @@ impl Shared {
 }
 
 impl SharedVip {
-    pub fn to_toml(&self) -> String {
+    pub(crate) fn to_toml(&self) -> String {
         self.text.clone()
     }
 
     /// The table of a VIP that has only these addresses.
-    pub fn defaults(&self) -> Table {
+    pub(crate) fn defaults(&self) -> Table {
         let text = format!(
             "[[vip]]\n{} = {}\n",
             key::vip::ADDRESSES.name(),
@@ -176,7 +176,7 @@ impl SharedVip {
 
 impl Table {
     /// `written`: the table as the text has it.
-    pub fn of_cluster(cluster: &Cluster, written: Option<&Value>) -> Table {
+    pub(crate) fn of_cluster(cluster: &Cluster, written: Option<&Value>) -> Table {
         let mut table = Table::new(&cluster.to_toml(), written);
         if table.written.remove(key::cluster::PROFILE.name()) {
             table.written.extend(TIMERS.map(String::from));
@@ -185,7 +185,7 @@ impl Table {
     }
 
     /// `written`: the table as the text has it.
-    pub fn of_vip(vip: &Vip, written: Option<&Value>) -> Table {
+    pub(crate) fn of_vip(vip: &Vip, written: Option<&Value>) -> Table {
         let text = shared_vip(&Vip { placement: vip.placement.sorted(), ..vip.clone() });
         Table { is_vip: true, ..Table::new(&text, written) }
     }
@@ -199,17 +199,17 @@ impl Table {
     }
 
     /// The keys that any of the tables has a value for, or has written.
-    pub fn keys_of(tables: &[&Table]) -> BTreeSet<String> {
+    pub(crate) fn keys_of(tables: &[&Table]) -> BTreeSet<String> {
         tables.iter().flat_map(|table| table.values.keys().chain(&table.written)).cloned().collect()
     }
 
     /// `None`: the key has its default.
-    pub fn get(&self, key: &str) -> Option<&Value> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Value> {
         self.values.get(key)
     }
 
     /// `None`: the key has neither a value nor a default.
-    pub fn get_or_default(&self, key: &str) -> Option<Value> {
+    pub(crate) fn get_or_default(&self, key: &str) -> Option<Value> {
         let stays_by_role =
             self.get(key::vip::ROLE.name()).is_some() && self.get(key::vip::PREEMPT_DELAY.name()).is_none();
         match self.get(key) {
@@ -220,34 +220,34 @@ impl Table {
     }
 
     /// Whether the value is the `finish` that `init` has stored up to 0.6.0 for a VIP without that key. Nobody has changed it then.
-    pub fn has_stored_default(&self, key: &str) -> bool {
+    pub(crate) fn has_stored_default(&self, key: &str) -> bool {
         key == key::vip::FINISH.name() && self.get(key).and_then(Value::as_str) == Some(&show(USUAL_FINISH))
     }
 
     /// The keys that such a table can have.
-    pub fn rows(&self) -> &'static [&'static KeySpec] {
+    pub(crate) fn rows(&self) -> &'static [&'static KeySpec] {
         if self.is_vip { key::vip::ALL } else { key::cluster::ALL }
     }
 
     /// The table with the value that `other` has for one key.
-    pub fn with_key_of(mut self, other: &Table, key: &str) -> Table {
+    pub(crate) fn with_key_of(mut self, other: &Table, key: &str) -> Table {
         self.values.extend(other.get(key).map(|value| (key.to_owned(), value.clone())));
         self.written.insert(key.into());
         self
     }
 
     /// Whether the text has the key.
-    pub fn has(&self, key: &str) -> bool {
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.written.contains(key)
     }
 
     /// The value of a key, for messages.
-    pub fn text(&self, key: &str) -> String {
+    pub(crate) fn text(&self, key: &str) -> String {
         self.get_or_default(key).map_or("(not set)".into(), |value| value.to_string())
     }
 
     /// The addresses without `dev` and `label`.
-    pub fn nets(&self) -> BTreeSet<&str> {
+    pub(crate) fn nets(&self) -> BTreeSet<&str> {
         self.addresses().filter_map(|address| address.split(' ').next()).collect()
     }
 
@@ -261,7 +261,7 @@ impl Table {
 
     /// Whether this table has the addresses of the `present` settings, apart from `dev` and `label`. False if it removes a
     /// `dev` that the settings got from the `old` file, because that edit must reach the settings too.
-    pub fn only_places_addresses_of(&self, present: &Table, old: &Table) -> bool {
+    pub(crate) fn only_places_addresses_of(&self, present: &Table, old: &Table) -> bool {
         let has_dev = |table: &Table| table.addresses().any(|address| address.contains(' '));
         let removes_dev = !has_dev(self)
             && has_dev(old)

@@ -7,7 +7,7 @@ use toml_edit::{Item, KeyMut, Value};
 
 /// The text with only the servers of webhooks, and without the queries of checks. It keeps its layout.
 #[must_use]
-pub fn without_secrets(text: &str) -> String {
+pub(crate) fn without_secrets(text: &str) -> String {
     let Ok(mut document) = super::parse(text) else { return with_only_servers(text) };
     Hider.visit_document_mut(&mut document);
 

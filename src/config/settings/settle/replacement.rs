@@ -12,7 +12,7 @@ use toml_edit::{DocumentMut, Item};
 
 /// An operator's text that is to replace the cluster settings.
 #[derive(Debug)]
-pub struct Replacement {
+pub(crate) struct Replacement {
     document: DocumentMut,
     based_on: Option<u64>,
     /// The number of lines before any key was removed.
@@ -24,7 +24,7 @@ impl Replacement {
     ///
     /// # Errors
     /// If the text is not TOML.
-    pub fn parse(text: &str, present: Option<&Draft>) -> Result<Replacement, String> {
+    pub(crate) fn parse(text: &str, present: Option<&Draft>) -> Result<Replacement, String> {
         let mut document = parse(text)?;
         let mut lines = text.lines().count();
 
@@ -44,13 +44,13 @@ impl Replacement {
 
     /// The version that the text names.
     #[must_use]
-    pub fn based_on(&self) -> Option<u64> {
+    pub(crate) fn based_on(&self) -> Option<u64> {
         self.based_on
     }
 
     /// The text to store. It begins with an empty line for each removed one, so that errors name the operator's lines.
     #[must_use]
-    pub fn into_text(self) -> String {
+    pub(crate) fn into_text(self) -> String {
         let removed = self.lines.saturating_sub(self.document.to_string().lines().count());
         format!("{}{}", "\n".repeat(removed), self.document)
     }
@@ -81,14 +81,14 @@ pub(super) fn missing_header(text: &str, document: &DocumentMut) -> &'static str
 
 /// Whether the `present` settings have checks, hooks or mail that stay although `text` lacks them.
 #[must_use]
-pub fn keeps_tables(present: &str, text: &str) -> bool {
+pub(crate) fn keeps_tables(present: &str, text: &str) -> bool {
     let (Ok(present), Ok(document)) = (parse(present), parse(text)) else { return false };
     is_partial(text, &document) && has_optional_tables(&present)
 }
 
 /// Whether `text` would leave all values and comments of the `present` settings as they are.
 #[must_use]
-pub fn repeats(present: &str, text: &str) -> bool {
+pub(crate) fn repeats(present: &str, text: &str) -> bool {
     let Ok(next) = Replacement::parse(text, Draft::parse(present).ok().as_ref()) else { return false };
     let content = |text: &str| {
         let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !has_header(line));

@@ -12,7 +12,7 @@ struct Section {
 
 /// Lists the tables and keys that differ. Removed keys come last, because a long line is cut off.
 #[must_use]
-pub fn summary(old: &ParsedSettings<'_>, new: &ParsedSettings<'_>) -> String {
+pub(crate) fn summary(old: &ParsedSettings<'_>, new: &ParsedSettings<'_>) -> String {
     let mut old = sections(old);
     let (mut tables, mut values, mut removed_keys) = (Vec::new(), Vec::new(), Vec::new());
     for new in sections(new) {

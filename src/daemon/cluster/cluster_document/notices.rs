@@ -26,14 +26,14 @@ pub(super) struct Notices {
 
 impl Notices {
     /// `message`: that with the `newest` version.
-    pub fn new(stored: Vec<Removal>, newest: &Document, message: Option<&[u8]>) -> Notices {
+    pub(crate) fn new(stored: Vec<Removal>, newest: &Document, message: Option<&[u8]>) -> Notices {
         let mut notices = Notices { removals: stored, newest: None, secret_until: 0 };
         notices.follow(newest, newest, message, 0);
         notices
     }
 
     /// Notes that the version `new`, with this message, has replaced `old` at this time, in seconds since 1970.
-    pub fn follow(&mut self, old: &Document, new: &Document, message: Option<&[u8]>, now: u64) {
+    pub(crate) fn follow(&mut self, old: &Document, new: &Document, message: Option<&[u8]>, now: u64) {
         let secret_until = keys_suffice_until(new);
         if self.secret_until <= now && now < secret_until {
             let lacking = old.voters.removed.iter().filter(|node| self.removal_of(**node).is_none());
@@ -71,7 +71,7 @@ impl Notices {
     }
 
     /// The message for a node that is no longer a member. `None`: there is none at this time, in seconds since 1970.
-    pub fn for_node(&self, node: NodeId, now: u64) -> Option<Bytes> {
+    pub(crate) fn for_node(&self, node: NodeId, now: u64) -> Option<Bytes> {
         match self.removal_of(node) {
             Some(removal) => removal.message(),
             None => self.newest.clone().filter(|_| self.secret_until <= now),
@@ -82,7 +82,7 @@ impl Notices {
         self.removals.iter().find(|removal| removal.nodes.contains(&node))
     }
 
-    pub fn removals(&self) -> &[Removal] {
+    pub(crate) fn removals(&self) -> &[Removal] {
         &self.removals
     }
 }

@@ -22,13 +22,13 @@ pub(super) struct Writes<D> {
 
 impl<D: Document> Writes<D> {
     /// The disk has this state.
-    pub fn new(consensus: &Consensus<D>) -> Writes<D> {
+    pub(crate) fn new(consensus: &Consensus<D>) -> Writes<D> {
         let state = (consensus.document().stamp().clone(), consensus.votes().clone());
         Writes { state, present: None, next: None, not_before: Instant::default() }
     }
 
     /// Returns the outputs that need not wait, and [`Output::Store`] if a write must begin.
-    pub fn pass(
+    pub(crate) fn pass(
         &mut self,
         consensus: &Consensus<D>,
         outputs: Vec<Output<D>>,
@@ -62,7 +62,7 @@ impl<D: Document> Writes<D> {
     }
 
     /// Ends the write under way, and returns the outputs that have waited for it. If it has failed, the votes are dropped.
-    pub fn end(&mut self, is_stored: bool, now: Instant) -> Vec<Output<D>> {
+    pub(crate) fn end(&mut self, is_stored: bool, now: Instant) -> Vec<Output<D>> {
         let mut held = self.present.take().unwrap_or_default();
         if !is_stored {
             held.retain(|output| matches!(output, Output::Finished { .. }));
@@ -73,7 +73,7 @@ impl<D: Document> Writes<D> {
     }
 
     /// When the next write can begin. `None`: none is needed, or one is under way.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         (self.present.is_none() && self.next.is_some()).then_some(self.not_before)
     }
 }

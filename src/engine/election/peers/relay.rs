@@ -35,7 +35,7 @@ pub(super) struct Miss {
 impl Peers {
     /// As a voter, the answer to `asker`, which misses `node`. `has`: the last advert that it has got from this voter. `None`: this
     /// voter misses the node too.
-    pub fn relay(
+    pub(crate) fn relay(
         &mut self,
         (asker, node): (NodeId, NodeId),
         has: Option<(Incarnation, u64)>,
@@ -68,7 +68,7 @@ impl Peers {
 
     /// Processes what a voter has relayed. `pause`: how much later than usual this node asks again. Returns the VIPs whose ranking or
     /// owner may have changed.
-    pub fn relayed(
+    pub(crate) fn relayed(
         &mut self,
         voter: NodeId,
         relayed: &Relayed,
@@ -110,33 +110,33 @@ impl Peer {
 
     /// Returns true if its adverts arrive, directly or through a voter.
     #[must_use]
-    pub fn is_present(&self, timers: &Timers, now: Instant) -> bool {
+    pub(crate) fn is_present(&self, timers: &Timers, now: Instant) -> bool {
         self.alive(timers, now) || self.relayed_by(now).is_some()
     }
 
     /// The voter through which its adverts arrive. `None`: they arrive directly, or not at all.
     #[must_use]
-    pub fn relayed_by(&self, now: Instant) -> Option<NodeId> {
+    pub(crate) fn relayed_by(&self, now: Instant) -> Option<NodeId> {
         self.relay.as_ref().filter(|relay| now < relay.until).map(|relay| relay.voter)
     }
 
     /// Returns true if its adverts do not arrive directly.
     #[must_use]
-    pub fn is_missed(&self, timers: &Timers, now: Instant) -> bool {
+    pub(crate) fn is_missed(&self, timers: &Timers, now: Instant) -> bool {
         let patience = if self.last_advert.is_some() { self.suspect_after(timers) } else { CONNECT_TIME };
         !self.left() && now.since(self.last_advert_at().unwrap_or(self.since)) >= patience
     }
 
     /// Returns true if it is present, or was a moment ago.
     #[must_use]
-    pub fn was_present_lately(&self, timers: &Timers, now: Instant) -> bool {
+    pub(crate) fn was_present_lately(&self, timers: &Timers, now: Instant) -> bool {
         let direct = self.last_advert_at().map(|at| at + self.silent_after(timers));
         direct.max(self.relay.as_ref().map(|relay| relay.until)).is_some_and(|end| now < end + EAGER_TIME)
     }
 
     /// The voter that relays its adverts without a pause, with the incarnation and number of the last one.
     #[must_use]
-    pub fn steady_relay(&self, timers: &Timers, now: Instant) -> Option<(NodeId, (Incarnation, u64))> {
+    pub(crate) fn steady_relay(&self, timers: &Timers, now: Instant) -> Option<(NodeId, (Incarnation, u64))> {
         let relay = self
             .relay
             .as_ref()
@@ -145,7 +145,7 @@ impl Peer {
     }
 
     /// The members that it asks this voter for, each with the time for which it has done so.
-    pub fn misses(&self, now: Instant) -> impl Iterator<Item = (NodeId, Duration)> {
+    pub(crate) fn misses(&self, now: Instant) -> impl Iterator<Item = (NodeId, Duration)> {
         let recent = self.misses.iter().filter(move |(_, miss)| now.since(miss.last) < MISS_TIMEOUT);
         recent.map(|(node, miss)| (*node, miss.last.since(miss.since)))
     }

@@ -36,7 +36,7 @@ const WHOLE_CLUSTER: ShortId = ShortId([0; 10]);
 pub(super) struct ShortId([u8; 10]);
 
 impl ShortId {
-    pub fn of(node: NodeId) -> ShortId {
+    pub(crate) fn of(node: NodeId) -> ShortId {
         ShortId(std::array::from_fn(|at| node.0[at]))
     }
 }
@@ -60,7 +60,7 @@ fn kind_of(entry: NodeId) -> Option<u8> {
 
 impl Seats {
     /// Ignores the marks that have lost their meaning, because an earlier release has changed the voters.
-    pub fn decode(set: &VoterSet) -> Seats {
+    pub(crate) fn decode(set: &VoterSet) -> Seats {
         let marks: Vec<(u8, ShortId)> = set.removed.iter().copied().filter_map(parse_mark).collect();
         let voters: Vec<ShortId> = set.voters.iter().copied().map(ShortId::of).collect();
         let mut seats = Seats {
@@ -106,7 +106,7 @@ impl Seats {
     }
 
     /// `base` with these seats, and without a Prepare's `confirm`. Entries of its lists that stay keep their order.
-    pub fn encode(&self, base: &VoterSet) -> VoterSet {
+    pub(crate) fn encode(&self, base: &VoterSet) -> VoterSet {
         let mut witnesses = self.voters.clone();
         witnesses.retain(|voter| self.is_witness(*voter));
         witnesses.sort_by_key(|node| base.witnesses.iter().position(|old| old == node).unwrap_or(usize::MAX));

@@ -17,7 +17,7 @@ pub(crate) struct Deputy {
 
 impl Roster {
     /// The deputies, the most senior one first.
-    pub fn deputies(&self, seats: &Seats) -> Vec<Deputy> {
+    pub(crate) fn deputies(&self, seats: &Seats) -> Vec<Deputy> {
         let owed = self.owed(seats);
         let mut voters = self.staying(seats);
         voters.retain(|voter| !owed.contains(voter));
@@ -29,7 +29,7 @@ impl Roster {
     }
 
     /// The usual voters, whether they vote now or not.
-    pub fn usual(&self, seats: &Seats) -> Vec<NodeId> {
+    pub(crate) fn usual(&self, seats: &Seats) -> Vec<NodeId> {
         let deputies = self.deputies(seats);
         let mut usual = self.staying(seats);
         usual.retain(|voter| deputies.iter().all(|deputy| deputy.node != *voter));
@@ -38,7 +38,7 @@ impl Roster {
     }
 
     /// The witnesses that will get no vote, although no operator has taken it.
-    pub fn idle_witnesses(&self, seats: &Seats) -> Vec<NodeId> {
+    pub(crate) fn idle_witnesses(&self, seats: &Seats) -> Vec<NodeId> {
         let usual = self.usual(seats);
         if usual.len() < self.target(seats) {
             return Vec::new();
@@ -51,7 +51,7 @@ impl Roster {
     }
 
     /// The usual voter whose vote a new witness takes. `None`: a vote is free, or none may be taken.
-    pub fn displaced_by_witness(&self, seats: &Seats) -> Option<NodeId> {
+    pub(crate) fn displaced_by_witness(&self, seats: &Seats) -> Option<NodeId> {
         let mut usual = self.usual(seats);
         if usual.len() < self.target(seats).max(3) {
             return None;

@@ -23,7 +23,7 @@ impl Roster {
 
     /// The lost one of two voters without a majority, once a successor runs. Without that condition, both sides of a split
     /// would remove each other.
-    pub fn succeeded_voter(&self, seats: &Seats) -> Option<&Member> {
+    pub(crate) fn succeeded_voter(&self, seats: &Seats) -> Option<&Member> {
         if !self.forgets || !seats.is_guarded_pair() || self.has_fallen_back(seats) || self.other_may_serve {
             return None;
         }

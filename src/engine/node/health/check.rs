@@ -16,7 +16,7 @@ const MAX_PRIORITY_CHANGE: i64 = 253;
 
 /// Effect of a check on the priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub(crate) enum Effect {
     /// The node is ineligible.
     Ineligible,
     /// This number is added to the priority.
@@ -70,7 +70,7 @@ struct Message {
 }
 
 impl Check {
-    pub fn new(config: CheckConfig) -> Check {
+    pub(crate) fn new(config: CheckConfig) -> Check {
         let (rise, max_counter) = (config.rise, config.max_counter());
         let (counter, has_result) = match config.initial {
             Initial::Undecided => (rise.saturating_sub(1), false),
@@ -91,7 +91,7 @@ impl Check {
     }
 
     /// A check that a reload has added. It has not passed before it has run, whatever its initial state.
-    pub fn added(config: CheckConfig) -> Check {
+    pub(crate) fn added(config: CheckConfig) -> Check {
         let mut check = Check::new(config);
         if check.config.initial != Initial::Down {
             let counter = check.config.rise.saturating_sub(1);
@@ -102,7 +102,7 @@ impl Check {
     }
 
     /// Stands for a check that a VIP names, but this node lacks. It has always failed.
-    pub fn missing(name: &str) -> Check {
+    pub(crate) fn missing(name: &str) -> Check {
         let mut check = Check::new(CheckConfig::new(name, 1, 1, 0));
         let why = format!("{MISSING_CHECK}, but the node's configuration has no [[check]] of this name");
         check.report("", &Outcome::Certain(why));
@@ -110,7 +110,7 @@ impl Check {
     }
 
     /// The check with a changed configuration and, as far as possible, its results.
-    pub fn with(&self, config: CheckConfig) -> Check {
+    pub(crate) fn with(&self, config: CheckConfig) -> Check {
         let mut check = Check::added(config);
         if check.config.numeric != self.config.numeric || self.is_missing {
             return check;
@@ -137,34 +137,34 @@ impl Check {
     }
 
     /// Whether the service takes no new connections, but still serves the old ones.
-    pub fn is_closing(&self) -> bool {
+    pub(crate) fn is_closing(&self) -> bool {
         self.parts.iter().any(|part| part.is_closing)
     }
 
     /// Whether it has failed, and the last result was [`Outcome::NoProxy`].
-    pub fn misses_proxy(&self) -> bool {
+    pub(crate) fn misses_proxy(&self) -> bool {
         self.parts.iter().any(|part| part.misses_proxy && part.counter < self.config.rise)
     }
 
-    pub fn is_of_nginx(&self) -> bool {
+    pub(crate) fn is_of_nginx(&self) -> bool {
         self.config.subjects.contains(&Subject::Nginx)
     }
 
     /// The services that the last result has found gone.
-    pub fn outage(&self) -> Option<&Outage> {
+    pub(crate) fn outage(&self) -> Option<&Outage> {
         self.parts.iter().find_map(|part| part.outage.as_ref())
     }
 
-    pub fn has_part(&self, part: &str) -> bool {
+    pub(crate) fn has_part(&self, part: &str) -> bool {
         self.config.parts.iter().any(|name| name == part)
     }
 
-    pub fn name(&self) -> &str {
+    pub(crate) fn name(&self) -> &str {
         &self.config.name
     }
 
     /// Takes in a result. Results of unknown parts are ignored.
-    pub fn report(&mut self, part: &str, outcome: &Outcome) {
+    pub(crate) fn report(&mut self, part: &str, outcome: &Outcome) {
         let Some(at) = self.config.parts.iter().position(|name| name == part) else { return };
         if let (Outcome::Number(number), Some(known)) = (outcome, &mut self.number) {
             *known = *number;
@@ -174,17 +174,17 @@ impl Check {
     }
 
     /// G11: whether it counts as passed only because another host gets no answer from the gateway either.
-    pub fn is_excused(&self) -> bool {
+    pub(crate) fn is_excused(&self) -> bool {
         let is_up = |part: &Part| part.lenient_counter.unwrap_or(part.counter) >= self.config.rise;
         !self.is_up() && self.parts.iter().all(is_up) && !self.config.reverse
     }
 
-    pub fn effect(&self) -> Effect {
+    pub(crate) fn effect(&self) -> Effect {
         self.effect_as(None, None, Trust::Nothing)
     }
 
     /// Like [`Check::effect`], with another weight or `reverse`, if they are given.
-    pub fn effect_as(&self, weight: Option<i16>, reverse: Option<bool>, trust: Trust) -> Effect {
+    pub(crate) fn effect_as(&self, weight: Option<i16>, reverse: Option<bool>, trust: Trust) -> Effect {
         let weight = weight.unwrap_or(self.config.weight);
         let reverse = reverse.unwrap_or(self.config.reverse);
         if self.is_trusted(Trust::New) && !self.is_trusted(trust) {
@@ -204,12 +204,12 @@ impl Check {
     }
 
     /// Whether only its excuse leaves the node a priority, with another weight if that is given.
-    pub fn is_excused_outage(&self, weight: Option<i16>) -> bool {
+    pub(crate) fn is_excused_outage(&self, weight: Option<i16>) -> bool {
         self.is_excused() && weight.unwrap_or(self.config.weight) == 0 && self.health() == Health::Failed
     }
 
     /// Whether the check counts as passed because its result is not known yet.
-    pub fn is_trusted(&self, trust: Trust) -> bool {
+    pub(crate) fn is_trusted(&self, trust: Trust) -> bool {
         self.is_covered_by(trust) && self.health() == Health::Unknown
     }
 
@@ -218,7 +218,7 @@ impl Check {
     }
 
     /// Whether its log disk has failed, while each other part passes or is trusted.
-    pub fn only_lacks_logs(&self, trust: Trust) -> bool {
+    pub(crate) fn only_lacks_logs(&self, trust: Trust) -> bool {
         let mut lacks_logs = false;
         for (name, part) in self.config.parts.iter().zip(&self.parts) {
             let is_up =
@@ -233,7 +233,7 @@ impl Check {
     }
 
     /// How badly the check has failed, with another `reverse` if that is given. `None`: it has not.
-    pub fn failure_as(&self, reverse: Option<bool>) -> Option<Degree> {
+    pub(crate) fn failure_as(&self, reverse: Option<bool>) -> Option<Degree> {
         let health = if self.is_excused() { Health::Ok } else { self.health() };
         if reverse.is_some_and(|reverse| reverse != self.config.reverse) {
             return (!matches!(health, Health::Failed | Health::Unknown)).then_some(Degree::Down);
@@ -247,7 +247,7 @@ impl Check {
     }
 
     /// The size of its weight, or of the given one. A check without a weight has the greatest importance.
-    pub fn importance(&self, weight: Option<i16>) -> u16 {
+    pub(crate) fn importance(&self, weight: Option<i16>) -> u16 {
         match weight.unwrap_or(self.config.weight) {
             0 => u16::MAX,
             weight => weight.unsigned_abs(),
@@ -255,18 +255,18 @@ impl Check {
     }
 
     /// Whether its failure can mean that the service is down. That of a network or of a reversed check cannot.
-    pub fn may_test_service(&self, reverse: Option<bool>) -> bool {
+    pub(crate) fn may_test_service(&self, reverse: Option<bool>) -> bool {
         !reverse.unwrap_or(self.config.reverse) && !self.config.subjects.contains(&Subject::Network)
     }
 
     /// Whether it is a script or the like that only changes the priority. Its failure alone says nothing about the service.
-    pub fn is_side_task(&self, weight: Option<i16>, reverse: Option<bool>) -> bool {
+    pub(crate) fn is_side_task(&self, weight: Option<i16>, reverse: Option<bool>) -> bool {
         self.config.subjects.iter().all(|subject| *subject == Subject::Other)
             && self.effect_as(weight, reverse, Trust::Nothing) != Effect::Ineligible
     }
 
     /// What each part with a result tests, and whether that works. With [`Trust::All`], the other parts work too.
-    pub fn evidence(&self, trust: Trust) -> impl Iterator<Item = (Subject, bool)> {
+    pub(crate) fn evidence(&self, trust: Trust) -> impl Iterator<Item = (Subject, bool)> {
         let parts = if self.config.reverse || self.config.numeric { &[] } else { &self.parts[..] };
 
         self.config.subjects.iter().zip(parts).filter_map(move |(subject, part)| {
@@ -280,7 +280,7 @@ impl Check {
     }
 
     /// The degree in which this result is a failure. `None`: it is none.
-    pub fn degree_of(&self, outcome: &Outcome) -> Option<Degree> {
+    pub(crate) fn degree_of(&self, outcome: &Outcome) -> Option<Degree> {
         if self.config.reverse && !self.config.numeric {
             outcome.degree().is_none().then_some(Degree::Down)
         } else {
@@ -297,7 +297,7 @@ impl Check {
         self.parts.iter().all(|part| part.counter >= self.config.rise)
     }
 
-    pub fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> Health {
         if self.number.is_some() && self.is_new {
             return Health::Unknown;
         }
@@ -332,7 +332,7 @@ impl Check {
     }
 
     /// Why the health is not `Ok`, with the check's name in front. Empty if all is well.
-    pub fn reason(&self) -> String {
+    pub(crate) fn reason(&self) -> String {
         let name = &self.config.name;
         let text = match (self.health(), self.number) {
             (Health::Ok | Health::Unchecked, _) => return String::new(),
@@ -350,7 +350,7 @@ impl Check {
     }
 
     /// What other nodes and operators learn of the check.
-    pub fn state(&self) -> CheckState {
+    pub(crate) fn state(&self) -> CheckState {
         let priority_change = match self.effect() {
             // G11: other nodes need this for their verdict.
             _ if self.is_excused_outage(None) => None,

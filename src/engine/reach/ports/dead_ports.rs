@@ -51,7 +51,7 @@ impl DeadPorts {
 
     /// Notes that tests begin from the `tested` ones of this host's `subnets`. Without tests, nothing would end a silence.
     /// Returns true if that ends the last failure of a port.
-    pub fn begin_tests(&mut self, subnets: &[IpNet], tested: &[IpAddr], now: Instant) -> bool {
+    pub(crate) fn begin_tests(&mut self, subnets: &[IpNet], tested: &[IpAddr], now: Instant) -> bool {
         let had_any_failed = self.has_any_failed();
         self.0.retain(|net, _| subnets.contains(net));
 
@@ -66,19 +66,19 @@ impl DeadPorts {
     }
 
     /// A host has answered a test in this subnet. Returns true if its port has failed since the answer before.
-    pub fn note_answer(&mut self, net: IpNet) -> bool {
+    pub(crate) fn note_answer(&mut self, net: IpNet) -> bool {
         self.0.insert(net, Silence::default()).is_some_and(|silence| silence.has_failed)
     }
 
     /// A packet has arrived on the interface of this address. Returns true if its port has failed since the last answer.
-    pub fn note_packet(&mut self, own: IpAddr) -> bool {
+    pub(crate) fn note_packet(&mut self, own: IpAddr) -> bool {
         let Some(silence) = self.at(own) else { return false };
         *silence = Silence { has_failed: silence.has_failed, ..Silence::default() };
         silence.has_failed
     }
 
     /// No host has answered a test from this address. Returns true if the silence is long, and the port has failed.
-    pub fn note_silence(&mut self, own: IpAddr, now: Instant) -> bool {
+    pub(crate) fn note_silence(&mut self, own: IpAddr, now: Instant) -> bool {
         let Some(silence) = self.at(own).filter(|silence| silence.since.is_some()) else { return false };
         silence.until = Some(now);
         if !silence.is_long() {
@@ -98,7 +98,7 @@ impl DeadPorts {
     }
 
     /// Processes [`Message::Unanswered`](haclusterd_proto::cluster::Message::Unanswered).
-    pub fn note_report(&mut self, from: NodeId, own: IpAddr, now: Instant) {
+    pub(crate) fn note_report(&mut self, from: NodeId, own: IpAddr, now: Instant) {
         // On a private VLAN, nodes never answer each other. Their earlier reports say nothing about this silence.
         if let Some(silence) = self.at(own).filter(|silence| silence.until.is_some()) {
             let (_, last) = silence.reports.entry(from).or_insert((now, now));
@@ -106,17 +106,17 @@ impl DeadPorts {
         }
     }
 
-    pub fn has_any_failed(&self) -> bool {
+    pub(crate) fn has_any_failed(&self) -> bool {
         self.0.values().any(|silence| silence.has_failed)
     }
 
     /// Whether the last test in the subnet of this address has got an answer, or a packet has arrived since.
-    pub fn is_connected_near(&self, ip: IpAddr) -> bool {
+    pub(crate) fn is_connected_near(&self, ip: IpAddr) -> bool {
         self.0.iter().any(|(net, silence)| net.contains(&ip) && silence.until.is_none())
     }
 
     /// This host's address behind a dead port in a subnet of these addresses, with the nodes that get answers there.
-    pub fn near(&self, ips: &[IpAddr]) -> Option<(IpAddr, &[NodeId])> {
+    pub(crate) fn near(&self, ips: &[IpAddr]) -> Option<(IpAddr, &[NodeId])> {
         let mut dead = self.0.iter().filter(|(_, silence)| !silence.connected.is_empty());
         let (net, silence) = dead.find(|(net, _)| ips.iter().any(|ip| net.contains(ip)))?;
         Some((net.addr(), &silence.connected))

@@ -20,11 +20,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Interval at which a node connects to another node, or to its VIP.
-pub const TRY_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const TRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The same after a failure.
-pub const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Failures in a row before they count.
-pub const FAILURES_UNTIL_MISSED: u32 = 3;
+pub(crate) const FAILURES_UNTIL_MISSED: u32 = 3;
 
 const HURRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -70,22 +70,22 @@ impl Test {
 
 impl Ports {
     /// When the tests must wake the node. `None`: the regular adverts do that often enough.
-    pub fn deadline(&self, now: Instant) -> Option<Instant> {
+    pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         Some(self.next).filter(|next| self.is_watching && now < *next)
     }
 
     /// Makes the next tests due soon. The delay lets several causes share them.
-    pub fn hurry(&mut self, now: Instant) {
+    pub(crate) fn hurry(&mut self, now: Instant) {
         self.next = self.next.min(now + HURRY_DELAY);
     }
 
     /// Forgets the results about a node that has started again or was absent.
-    pub fn forget(&mut self, node: NodeId) {
+    pub(crate) fn forget(&mut self, node: NodeId) {
         self.tests.remove(&node);
     }
 
     /// Forgets all results except those about these targets of each subnet.
-    pub fn keep(&mut self, me: NodeId, targets: &[(IpAddr, Vec<PortTarget>)]) {
+    pub(crate) fn keep(&mut self, me: NodeId, targets: &[(IpAddr, Vec<PortTarget>)]) {
         let is_wanted = |node: NodeId, socket: &SocketAddr| {
             targets.iter().any(|(own, targets)| {
                 let has_port = |target: &PortTarget| {
@@ -103,7 +103,7 @@ impl Ports {
     }
 
     /// Handles [`Input::PortsTested`](crate::Input::PortsTested).
-    pub fn note(&mut self, me: NodeId, from: IpAddr, tests: Option<Vec<PortTest>>, now: Instant) {
+    pub(crate) fn note(&mut self, me: NodeId, from: IpAddr, tests: Option<Vec<PortTest>>, now: Instant) {
         // No host has answered in this subnet, so its earlier answers prove nothing now.
         if tests.is_none()
             && let Some(net) = self.subnets.all().iter().find(|net| net.addr() == from)
@@ -127,25 +127,25 @@ impl Ports {
     }
 
     /// Notes a test that changes no result, because the node's service is known to be down.
-    pub fn note_expected_refusal(&mut self, refused: &PortTest) {
+    pub(crate) fn note_expected_refusal(&mut self, refused: &PortTest) {
         if let Some(test) = self.tests.get_mut(&refused.node).and_then(|all| all.get_mut(&refused.socket)) {
             test.accepted_at = None;
         }
     }
 
     /// The node's sockets that have accepted this node's last test.
-    pub fn accepting(&self, node: NodeId) -> impl Iterator<Item = SocketAddr> {
+    pub(crate) fn accepting(&self, node: NodeId) -> impl Iterator<Item = SocketAddr> {
         let all = self.tests.get(&node).into_iter().flatten();
         all.filter(|(_, test)| test.accepted_at.is_some()).map(|(socket, _)| *socket)
     }
 
     /// When this address of the node has answered this node's last test. `None`: it has not.
-    pub fn reached_at(&self, node: NodeId, address: IpAddr) -> Option<Instant> {
+    pub(crate) fn reached_at(&self, node: NodeId, address: IpAddr) -> Option<Instant> {
         self.tests.get(&node)?.get(&SocketAddr::new(address, 0))?.accepted_at
     }
 
     /// Whether this host has made any test in the subnet of this address. On a tunnel, it cannot.
-    pub fn has_tested(&self, me: NodeId, address: IpAddr) -> bool {
+    pub(crate) fn has_tested(&self, me: NodeId, address: IpAddr) -> bool {
         let Some(own) = self.tests.get(&me) else { return false };
         self.subnets
             .all()
@@ -154,7 +154,7 @@ impl Ports {
     }
 
     /// The results that count. In a subnet where this node reaches no host, it knows nothing about the others.
-    pub fn results(&self, me: NodeId) -> Vec<PortTest> {
+    pub(crate) fn results(&self, me: NodeId) -> Vec<PortTest> {
         let is_cut_off = |ip: IpAddr| {
             let own = self.subnets.all().iter().find(|net| net.contains(&ip));
             let test = own.and_then(|net| self.tests.get(&me)?.get(&SocketAddr::new(net.addr(), 0)));
@@ -206,7 +206,7 @@ pub(crate) fn subnets(addresses: &[(IpAddr, u8)]) -> impl Iterator<Item = IpNet>
 
 impl PortTable {
     /// `reports`: those of all alive nodes. `may_own`: whether a node's ports matter. `addresses`: where the nodes listen.
-    pub fn new(
+    pub(crate) fn new(
         me: NodeId,
         reports: &BTreeMap<NodeId, &Reach>,
         may_own: impl Fn(NodeId) -> bool,
@@ -241,28 +241,28 @@ impl PortTable {
         table
     }
 
-    pub fn of(&self, node: NodeId) -> &[Port] {
+    pub(crate) fn of(&self, node: NodeId) -> &[Port] {
         self.of_nodes.get(&node).map_or(&[], Vec::as_slice)
     }
 
     /// The result for the same subnet and port on this node. `None`: there is none.
-    pub fn same_on(&self, node: NodeId, port: &Port) -> Option<Access> {
+    pub(crate) fn same_on(&self, node: NodeId, port: &Port) -> Option<Access> {
         self.of(node).iter().find(|other| other.key() == port.key()).map(|other| other.access)
     }
 
     /// The best result for the same subnet and port on any node.
-    pub fn best_like(&self, port: &Port) -> Access {
+    pub(crate) fn best_like(&self, port: &Port) -> Access {
         self.best.get(&port.key()).copied().unwrap_or(port.access)
     }
 
     /// Whether no firewall closes this port on some node in the subnet of this address.
-    pub fn is_open_somewhere(&self, socket: SocketAddr) -> bool {
+    pub(crate) fn is_open_somewhere(&self, socket: SocketAddr) -> bool {
         let is_same = |(net, port): &(IpNet, u16)| *port == socket.port() && net.contains(&socket.ip());
         self.best.iter().any(|(key, access)| is_same(key) && access.is_open())
     }
 
     /// The ports that a node accepts, each with its subnet.
-    pub fn accepted(&self) -> impl Iterator<Item = (IpNet, u16)> {
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = (IpNet, u16)> {
         self.best.iter().filter(|(_, access)| **access == Access::Accepted).map(|(key, _)| *key)
     }
 }

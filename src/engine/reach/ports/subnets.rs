@@ -22,12 +22,12 @@ pub(crate) struct OwnSubnets {
 
 impl OwnSubnets {
     /// The addresses that count, with their prefix lengths.
-    pub fn all(&self) -> &[IpNet] {
+    pub(crate) fn all(&self) -> &[IpNet] {
         &self.addresses
     }
 
     /// Notes the addresses that the host has now. `vips`: the addresses of all VIPs.
-    pub fn update(&mut self, present: Vec<IpNet>, vips: &[IpAddr], now: Instant) {
+    pub(crate) fn update(&mut self, present: Vec<IpNet>, vips: &[IpAddr], now: Instant) {
         let mut unreached = vips.to_vec();
         unreached.retain(|vip| !present.iter().any(|net| net.contains(vip)));
 
@@ -45,7 +45,7 @@ impl OwnSubnets {
     }
 
     /// Forgets the addresses that have been missing for too long. Returns true if there were any.
-    pub fn expire(&mut self, now: Instant) -> bool {
+    pub(crate) fn expire(&mut self, now: Instant) -> bool {
         if self.missing_until.values().all(|until| now < *until) {
             return false;
         }

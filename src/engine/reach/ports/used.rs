@@ -17,7 +17,7 @@ pub(crate) struct UsedPorts(BTreeMap<VipId, BTreeSet<(IpNet, u16)>>);
 
 impl UsedPorts {
     /// Notes the open ports of these VIPs' owners, and forgets all other VIPs. Returns true if a port is new.
-    pub fn update<'a>(
+    pub(crate) fn update<'a>(
         &mut self,
         vips: impl Iterator<Item = (&'a VipConfig, Option<NodeId>)>,
         table: &PortTable,
@@ -39,7 +39,7 @@ impl UsedPorts {
     }
 
     /// Whether the VIP has had this port open in another subnet, but never in this one.
-    pub fn is_unused(&self, vip: VipId, net: IpNet, port: u16) -> bool {
+    pub(crate) fn is_unused(&self, vip: VipId, net: IpNet, port: u16) -> bool {
         let Some(used) = self.0.get(&vip) else { return false };
         !used.contains(&(net.trunc(), port))
             && used.len() < MAX_PORTS

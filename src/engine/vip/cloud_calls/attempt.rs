@@ -69,7 +69,7 @@ impl Failures {
 
 impl Attempt {
     /// An attempt that begins with a move.
-    pub fn new(now: Instant) -> Attempt {
+    pub(crate) fn new(now: Instant) -> Attempt {
         Attempt {
             began: now,
             move_at: None,
@@ -83,16 +83,16 @@ impl Attempt {
     }
 
     /// An attempt that first waits for a running operation.
-    pub fn waiting(now: Instant) -> Attempt {
+    pub(crate) fn waiting(now: Instant) -> Attempt {
         Attempt { move_at: Some(now), ..Attempt::new(now) }
     }
 
-    pub fn next_call(&self) -> Purpose {
+    pub(crate) fn next_call(&self) -> Purpose {
         if self.move_at.is_none() { Purpose::Move } else { Purpose::Locate }
     }
 
     /// Processes a result other than [`Location::Here`]. Returns the time until the next call.
-    pub fn finished(&mut self, purpose: Purpose, result: CallResult, now: Instant) -> Duration {
+    pub(crate) fn finished(&mut self, purpose: Purpose, result: CallResult, now: Instant) -> Duration {
         let age = now.since(self.began);
         let poll_delay = (age / 8).clamp(POLL_INTERVAL, MAX_DELAY);
         let factor = budget_factor(&result);
@@ -156,29 +156,29 @@ impl Attempt {
     }
 
     /// When the owner gives up if `Retry-After` keeps it from asking until then. `None`: a move may have succeeded.
-    pub fn throttled_until(&self) -> Option<Instant> {
+    pub(crate) fn throttled_until(&self) -> Option<Instant> {
         let has_not_moved = !self.is_accepted && self.moves.cause() == Some(Cause::Throttled);
         (has_not_moved && !self.has_given_up).then_some(self.waited_at + COMPLETION_TIMEOUT)
     }
 
-    pub fn give_up(&mut self) {
+    pub(crate) fn give_up(&mut self) {
         self.has_given_up = true;
     }
 
     /// Gives the owner as much time as at the beginning.
-    pub fn forgive(&mut self, now: Instant) {
+    pub(crate) fn forgive(&mut self, now: Instant) {
         (self.has_given_up, self.waited_at) = (false, now);
         for failures in [&mut self.moves, &mut self.locates] {
             failures.own_since = None;
         }
     }
 
-    pub fn has_given_up(&self) -> bool {
+    pub(crate) fn has_given_up(&self) -> bool {
         self.has_given_up
     }
 
     /// What an operator should know. `None`: nothing.
-    pub fn problem(&self, now: Instant) -> Option<String> {
+    pub(crate) fn problem(&self, now: Instant) -> Option<String> {
         let is_overdue = now.since(self.began) >= COMPLETION_TIMEOUT;
         let failure = [&self.moves, &self.locates].into_iter().find_map(|all| all.problem(is_overdue));
         let overdue = || "the API accepts the move, but does not complete it".to_owned();

@@ -60,17 +60,17 @@ struct Expected {
 }
 
 impl Predecessors {
-    pub fn is_forwarding_to(&self, node: NodeId) -> bool {
+    pub(crate) fn is_forwarding_to(&self, node: NodeId) -> bool {
         self.forwarding.get(&node).is_some_and(|forwarding| forwarding.remaining > 0)
     }
 
     /// The nodes that have reported connections, each with their number.
-    pub fn finishing(&self) -> impl Iterator<Item = (NodeId, u32)> {
+    pub(crate) fn finishing(&self) -> impl Iterator<Item = (NodeId, u32)> {
         self.forwarding.iter().map(|(node, forwarding)| (*node, forwarding.remaining))
     }
 
     /// Until when this host resets no unknown connections. A challenge would have no effect before.
-    pub fn quiet_until(&self) -> Instant {
+    pub(crate) fn quiet_until(&self) -> Instant {
         self.awaited_until.max(self.expected_until())
     }
 
@@ -79,12 +79,12 @@ impl Predecessors {
     }
 
     /// Notes until when the other one of two voters may be a second owner, with connections of its own.
-    pub fn await_rival(&mut self, until: Option<Instant>) {
+    pub(crate) fn await_rival(&mut self, until: Option<Instant>) {
         self.rival_until = until.unwrap_or_default();
     }
 
     /// Notes that the node may finish connections if it returns before this time.
-    pub fn expect(&mut self, node: NodeId, until: Instant, config: &VipConfig, view: &View) {
+    pub(crate) fn expect(&mut self, node: NodeId, until: Instant, config: &VipConfig, view: &View) {
         let until = until.min(view.now + config.reset_delay);
         if view.now < until && view.node.config.fenced {
             self.expected.insert(node, Expected { incarnation: incarnation_of(node, view), until });
@@ -92,7 +92,13 @@ impl Predecessors {
     }
 
     /// Called at a takeover. Finds the earlier owners that may still have connections.
-    pub fn begin(&mut self, config: &VipConfig, ownership: &Ownership, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn begin(
+        &mut self,
+        config: &VipConfig,
+        ownership: &Ownership,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
         self.held_until = Instant::default();
         let (lease, last_owner) = (view.election.timers.lease, ownership.last_owner());
         for (node, end) in ownership.earlier_owners() {
@@ -130,7 +136,7 @@ impl Predecessors {
     }
 
     /// Processes the report of a node that finishes connections.
-    pub fn receive(
+    pub(crate) fn receive(
         &mut self,
         from: NodeId,
         report: Connections,
@@ -157,7 +163,7 @@ impl Predecessors {
     }
 
     /// Gives up on the nodes that no longer report or cannot return, and holds resets back for the others.
-    pub fn step(&mut self, vip: VipId, is_owner: bool, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn step(&mut self, vip: VipId, is_owner: bool, view: &View, outbox: &mut Outbox) {
         let now = view.now;
         self.forwarding.retain(|to, forwarding| {
             if forwarding.ends_at <= now {
@@ -177,14 +183,14 @@ impl Predecessors {
     }
 
     /// Called when the VIP is removed from the configuration.
-    pub fn forget(&mut self, vip: VipId, outbox: &mut Outbox) {
+    pub(crate) fn forget(&mut self, vip: VipId, outbox: &mut Outbox) {
         for to in std::mem::take(&mut self.forwarding).into_keys() {
             outbox.push(Action::StopForwarding { vip, to });
         }
     }
 
     /// When forwarding to a node ends.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.forwarding.values().map(|forwarding| forwarding.ends_at).min()
     }
 }

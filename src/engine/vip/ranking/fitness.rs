@@ -26,7 +26,7 @@ pub(crate) struct Severity {
 
 impl Severity {
     /// The service is down.
-    pub const WORST: Severity = Severity { is_fatal: true, degree: Degree::Down };
+    pub(crate) const WORST: Severity = Severity { is_fatal: true, degree: Degree::Down };
 }
 
 /// Answers questions about one VIP on any single node, also one that is no candidate.
@@ -42,7 +42,7 @@ pub(crate) struct Fitness<'a> {
 }
 
 impl<'a> Fitness<'a> {
-    pub fn new(
+    pub(crate) fn new(
         facts: Facts,
         bids: Bids<'a>,
         pin: &'a Pin,
@@ -81,7 +81,7 @@ impl<'a> Fitness<'a> {
     }
 
     /// How well the node can serve the VIP, by its checks.
-    pub fn standing(&self, node: NodeId) -> Standing {
+    pub(crate) fn standing(&self, node: NodeId) -> Standing {
         self.view.of(node).standing_for(self.config, self.checks.trust())
     }
 
@@ -95,12 +95,12 @@ impl<'a> Fitness<'a> {
     }
 
     /// How badly the node would serve the VIP, by its checks, its ports and its links. `None`: it is healthy.
-    pub fn failure(&self, node: NodeId) -> Option<Degree> {
+    pub(crate) fn failure(&self, node: NodeId) -> Option<Degree> {
         self.standing(node).failure.max(self.blockage(node).map(Blockage::degree))
     }
 
     /// Whether this node serves the VIP well, as far as it knows.
-    pub fn is_served_well(&self) -> bool {
+    pub(crate) fn is_served_well(&self) -> bool {
         self.view.node.health.is_host_sound()
             && self.checks.priority().is_some()
             && self.failure(self.view.me()).is_none()
@@ -108,7 +108,7 @@ impl<'a> Fitness<'a> {
     }
 
     /// Whether this node passes its checks and port tests, while the owner's service is dead and no other node would serve.
-    pub fn is_only_server(&self) -> bool {
+    pub(crate) fn is_only_server(&self) -> bool {
         if !self.is_served_well() || !self.reachability.are_own_ports_open(&self.ports(), self.view) {
             return false;
         }
@@ -150,7 +150,7 @@ impl<'a> Fitness<'a> {
 
     /// Why the node could not serve all clients, by its ports and its links. `None`: nothing shows that, or an operator
     /// has just moved the VIP there anyway.
-    pub fn blockage(&self, node: NodeId) -> Option<Blockage> {
+    pub(crate) fn blockage(&self, node: NodeId) -> Option<Blockage> {
         let mut blockage = None;
 
         // An owner's port tests do not matter, because observers test it at the VIP itself.
@@ -177,7 +177,7 @@ impl<'a> Fitness<'a> {
         }
     }
 
-    pub fn has_link_down(&self, node: NodeId) -> bool {
+    pub(crate) fn has_link_down(&self, node: NodeId) -> bool {
         if node == self.view.me() {
             self.facts.link_down.is_some()
         } else {
@@ -186,17 +186,17 @@ impl<'a> Fitness<'a> {
     }
 
     /// Whether the node refuses port tests, but is not blocked.
-    pub fn is_unverified(&self, node: NodeId) -> bool {
+    pub(crate) fn is_unverified(&self, node: NodeId) -> bool {
         self.ports().is_any_closed(node) && self.blockage(node).is_none() && self.allows(node)
     }
 
     /// Whether the node does not own the VIP, and its port tests have no results yet.
-    pub fn is_untested_backup(&self, node: NodeId) -> bool {
+    pub(crate) fn is_untested_backup(&self, node: NodeId) -> bool {
         self.ports().is_untested(node) && !self.is_claimed_by(node)
     }
 
     /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
-    pub fn expects_no_open_port(&self, node: NodeId) -> bool {
+    pub(crate) fn expects_no_open_port(&self, node: NodeId) -> bool {
         let is_down = self.severity(node, self.standing(node)) == Some(Severity::WORST);
         !self.ports().has_service()
             || (is_down && !self.view.of(node).answers_anyway(self.config.id, self.config.tracks()))
@@ -213,7 +213,7 @@ impl<'a> Fitness<'a> {
     // The operator's choices.
 
     /// The node to which an operator moved the VIP. `None`: there is no move in force.
-    pub fn moved_to(&self) -> Option<NodeId> {
+    pub(crate) fn moved_to(&self) -> Option<NodeId> {
         self.pin.moved_to(self.bids, self.view)
     }
 
@@ -222,7 +222,7 @@ impl<'a> Fitness<'a> {
     }
 
     /// Whether the node is no witness, and `only` allows it.
-    pub fn allows(&self, node: NodeId) -> bool {
+    pub(crate) fn allows(&self, node: NodeId) -> bool {
         !self.view.election.is_witness(node) && self.is_listed(node)
     }
 
@@ -238,7 +238,7 @@ impl<'a> Fitness<'a> {
     }
 
     /// Why the VIP's `only` or `role` keeps another node from owning it. `None`: no such cause is known.
-    pub fn placement_obstacle(&self, node: NodeId) -> Option<String> {
+    pub(crate) fn placement_obstacle(&self, node: NodeId) -> Option<String> {
         if !self.is_listed(node) {
             return Some(Ineligible::NotListed(self.config.only.clone()).to_string());
         }

@@ -33,7 +33,7 @@ impl Default for Health {
 
 impl Health {
     /// What clients would get there.
-    pub fn service(self) -> Service {
+    pub(crate) fn service(self) -> Service {
         self.group().max(self.checks)
     }
 
@@ -56,7 +56,7 @@ impl Health {
     }
 
     /// How badly its checks, ports and links fail. `None`: they do not.
-    pub fn severity(self) -> Option<Severity> {
+    pub(crate) fn severity(self) -> Option<Severity> {
         // A blocked node ranks before one whose service is down, because a port test can be wrong.
         let of_ports =
             self.blockage.map(|why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page });
@@ -64,12 +64,12 @@ impl Health {
     }
 
     /// Whether no check, port or link fails.
-    pub fn is_sound(self) -> bool {
+    pub(crate) fn is_sound(self) -> bool {
         self.severity().is_none()
     }
 
     /// See [`Fitness::failure`](super::Fitness::failure).
-    pub fn failure(self) -> Option<Degree> {
+    pub(crate) fn failure(self) -> Option<Degree> {
         self.standing.failure.max(self.blockage.map(Blockage::degree))
     }
 

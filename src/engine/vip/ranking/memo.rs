@@ -21,7 +21,7 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    pub fn new(ranking: Ranking, fitness: &Fitness) -> Kept {
+    pub(crate) fn new(ranking: Ranking, fitness: &Fitness) -> Kept {
         Kept {
             basis: Basis::new(fitness, ranking.own().bid),
             ranks: ranking.describe(fitness),
@@ -30,11 +30,11 @@ impl Kept {
         }
     }
 
-    pub fn ranks(&self) -> Arc<[Rank]> {
+    pub(crate) fn ranks(&self) -> Arc<[Rank]> {
         self.ranks.clone()
     }
 
-    pub fn priorities(&self) -> Vec<VipPriority> {
+    pub(crate) fn priorities(&self) -> Vec<VipPriority> {
         self.priorities.clone()
     }
 }
@@ -73,15 +73,15 @@ impl Basis {
 
 impl Memo {
     /// `make` is only called if the memo is empty.
-    pub fn get(&self, make: impl FnOnce() -> Kept) -> &Kept {
+    pub(crate) fn get(&self, make: impl FnOnce() -> Kept) -> &Kept {
         self.0.get_or_init(|| Arc::new(make()))
     }
 
-    pub fn is_outdated(&self, fitness: &Fitness, own: Offer) -> bool {
+    pub(crate) fn is_outdated(&self, fitness: &Fitness, own: Offer) -> bool {
         self.0.get().is_some_and(|kept| kept.basis != Basis::new(fitness, own))
     }
 
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.0.take();
     }
 }

@@ -103,12 +103,12 @@ impl Ranking {
     }
 
     /// All candidates, the best first.
-    pub fn places(&self) -> &[Place] {
+    pub(crate) fn places(&self) -> &[Place] {
         &self.places
     }
 
     /// The order that the candidates would have without some of them.
-    pub fn without(&self, is_gone: impl Fn(NodeId) -> bool) -> Vec<Place> {
+    pub(crate) fn without(&self, is_gone: impl Fn(NodeId) -> bool) -> Vec<Place> {
         let mut places: Vec<Place> =
             self.places.iter().filter(|place| !is_gone(place.node)).copied().collect();
         rules::sort(&mut places);
@@ -116,47 +116,47 @@ impl Ranking {
     }
 
     /// `None`: the node is no candidate.
-    pub fn place(&self, node: NodeId) -> Option<&Place> {
+    pub(crate) fn place(&self, node: NodeId) -> Option<&Place> {
         self.places.iter().find(|place| place.node == node)
     }
 
-    pub fn own(&self) -> &Place {
+    pub(crate) fn own(&self) -> &Place {
         &self.own
     }
 
-    pub fn owner(&self) -> Option<&Place> {
+    pub(crate) fn owner(&self) -> Option<&Place> {
         self.owner.as_ref()
     }
 
     /// How many candidates rank before this node. `None`: it is no candidate.
-    pub fn own_rank(&self) -> Option<usize> {
+    pub(crate) fn own_rank(&self) -> Option<usize> {
         self.places.iter().position(|place| place.node == self.own.node)
     }
 
     /// The candidates without the other nodes that could not own the VIP at once.
-    pub fn ready(&self) -> impl Iterator<Item = &Place> {
+    pub(crate) fn ready(&self) -> impl Iterator<Item = &Place> {
         self.places.iter().filter(|place| place.bid.is_ready || place.node == self.own.node)
     }
 
     /// The other candidates that could own the VIP at once.
-    pub fn rivals(&self) -> impl Iterator<Item = &Place> {
+    pub(crate) fn rivals(&self) -> impl Iterator<Item = &Place> {
         self.ready().filter(|place| place.node != self.own.node)
     }
 
     /// Whether the candidate would serve the VIP's clients.
-    pub fn would_serve(&self, place: &Place) -> bool {
+    pub(crate) fn would_serve(&self, place: &Place) -> bool {
         // A missing link is only acceptable if clients would lose nothing by it.
         let needs_all_links = self.owner.is_some_and(|owner| owner.health.blockage.is_none());
         place.health.service() <= Service::Impaired && !(needs_all_links && place.health.blockage.is_some())
     }
 
     /// The candidates that rank before this node. All, if it is no candidate.
-    pub fn ahead(&self) -> &[Place] {
+    pub(crate) fn ahead(&self) -> &[Place] {
         &self.places[..self.own_rank().unwrap_or(self.places.len())]
     }
 
     /// Whether the VIP has an owner that answers clients, by its checks.
-    pub fn is_served(&self) -> bool {
+    pub(crate) fn is_served(&self) -> bool {
         self.owner.is_some_and(|owner| owner.health.service() != Service::Dead)
     }
 }

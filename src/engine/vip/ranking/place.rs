@@ -40,7 +40,7 @@ pub(crate) struct Place {
 
 impl Place {
     /// The place of a node without any problem or preference.
-    pub fn plain(node: NodeId, bid: Offer, tie_breaker: VipId, preempt: bool) -> Place {
+    pub(crate) fn plain(node: NodeId, bid: Offer, tie_breaker: VipId, preempt: bool) -> Place {
         Place {
             node,
             bid,
@@ -82,7 +82,7 @@ impl Place {
     }
 
     /// Its effective priority. 0: it is no candidate.
-    pub fn priority(&self) -> u8 {
+    pub(crate) fn priority(&self) -> u8 {
         crate::text::reason::number(self.bid.priority)
     }
 }

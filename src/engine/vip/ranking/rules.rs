@@ -81,7 +81,7 @@ impl Order {
         Order { prefers_subnet: is_any_in_subnet }
     }
 
-    pub fn sort(self, places: &mut [Place]) {
+    pub(crate) fn sort(self, places: &mut [Place]) {
         places.sort_by_cached_key(|place| self.key(place));
         self.put_serving_nodes_first(places);
     }

@@ -21,13 +21,13 @@ pub(crate) struct Switchover<'a> {
 }
 
 impl<'a> Switchover<'a> {
-    pub fn new(fitness: Fitness<'a>, mut ranking: Ranking) -> Switchover<'a> {
+    pub(crate) fn new(fitness: Fitness<'a>, mut ranking: Ranking) -> Switchover<'a> {
         ranking.excuse_own_outage(&fitness);
         Switchover { fitness, ranking }
     }
 
     /// The best candidate for the VIP. `None`: it is this node, or a move to it would not help.
-    pub fn target(&self) -> Option<NodeId> {
+    pub(crate) fn target(&self) -> Option<NodeId> {
         let own = self.ranking.own();
         let first = self.first_choice()?;
         let serves_better = first.serves_better(own);
@@ -75,7 +75,7 @@ impl<'a> Switchover<'a> {
     }
 
     /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
-    pub fn has_better_host(&self) -> bool {
+    pub(crate) fn has_better_host(&self) -> bool {
         let view = self.fitness.view;
         let (group, severity) = match self.ranking.own().grade() {
             (group, Some(severity)) if !view.node.health.is_fence_late() => (group, severity),
@@ -88,24 +88,24 @@ impl<'a> Switchover<'a> {
     }
 
     /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
-    pub fn is_last_hope(&self) -> bool {
+    pub(crate) fn is_last_hope(&self) -> bool {
         let own = self.ranking.own();
         own.bid.priority.is_some() && self.ahead().all(|place| place.grade() >= own.grade())
     }
 
     /// Whether clients that do not reach this node might be served by another one.
-    pub fn has_reachable_host(&self) -> bool {
+    pub(crate) fn has_reachable_host(&self) -> bool {
         let Fitness { reachability, facts, view, .. } = &self.fitness;
         self.answering().any(|rival| reachability.may_help(rival.node, facts, view))
     }
 
     /// Whether another node accepts the VIP, and has a service that answers.
-    pub fn has_answering_host(&self) -> bool {
+    pub(crate) fn has_answering_host(&self) -> bool {
         self.answering().next().is_some()
     }
 
     /// Whether another node could own the VIP at once, whatever its checks say.
-    pub fn has_ready_host(&self) -> bool {
+    pub(crate) fn has_ready_host(&self) -> bool {
         self.rivals().any(|rival| rival.bid.is_ready)
     }
 
@@ -114,7 +114,7 @@ impl<'a> Switchover<'a> {
     }
 
     /// Whether one of these other nodes would serve the VIP. It need not accept a handover, because it takes a free VIP anyway.
-    pub fn has_serving_host_among(&self, nodes: &[NodeId]) -> bool {
+    pub(crate) fn has_serving_host_among(&self, nodes: &[NodeId]) -> bool {
         let mut places = nodes.iter().filter_map(|node| self.ranking.place(*node));
         places.any(|place| place.gets_lease && self.ranking.would_serve(place))
     }
@@ -150,7 +150,7 @@ impl<'a> Switchover<'a> {
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
     /// an operator moved the VIP. `None`: not until a test has reached it (G7).
-    pub fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
+    pub(crate) fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own();
         if !own.health.is_sound() || own.health.cloud_refuses || self.fitness.moved_to() == Some(target) {
             return Some(since);
@@ -204,7 +204,7 @@ impl<'a> Switchover<'a> {
     }
 
     /// Why this node hands the VIP over to `target`.
-    pub fn reason(&self, target: NodeId) -> Handover {
+    pub(crate) fn reason(&self, target: NodeId) -> Handover {
         let Fitness { config, view, checks, .. } = self.fitness;
         let own = self.ranking.own();
         let node = view.name_of(target);

@@ -26,7 +26,7 @@ pub fn snapshot(path: &Path, timeout: Duration) -> Result<Snapshot, ControlError
 ///
 /// # Errors
 /// If the daemon does not answer in time, or if its answer cannot be read.
-pub fn ask(path: &Path, request: &Request, timeout: Duration) -> Result<Response, ControlError> {
+pub(crate) fn ask(path: &Path, request: &Request, timeout: Duration) -> Result<Response, ControlError> {
     let answer = exchange(path, request, timeout).map_err(|error| explain(path, timeout, error))?;
     decode(&answer).map_err(|theirs| ControlError::OtherVersion { path: path.into(), theirs })
 }

@@ -44,13 +44,13 @@ const FORBIDDEN: &str = "only root and the daemon's user may run this command: u
 const NOT_RELOADED: &str = "configuration not reloaded; to see why, run the command again";
 
 /// Answers a request.
-pub type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
+pub(crate) type Handler = Arc<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 /// Called before the answer is sent, for each command that changes something.
-pub type Recorder = Arc<dyn Fn(Command) -> BoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type Recorder = Arc<dyn Fn(Command) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A command that changes something, for the list of events.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Command {
+pub(crate) struct Command {
     pub caller: Caller,
     /// The command as text, see [`Request::command`].
     pub text: String,
@@ -60,7 +60,7 @@ pub struct Command {
 
 /// The process that has sent a request, according to the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Caller {
+pub(crate) struct Caller {
     pub uid: u32,
     /// `None` if the process runs in a container that hides its ID.
     pub pid: Option<i32>,
@@ -73,14 +73,14 @@ impl Caller {
 
     /// Returns true for root and the daemon's user. Members of the socket's group may not change anything.
     #[must_use]
-    pub fn may_act(self) -> bool {
+    pub(crate) fn may_act(self) -> bool {
         self.uid == 0 || self.uid == rustix::process::geteuid().as_raw()
     }
 }
 
 /// The open control socket.
 #[derive(Debug)]
-pub struct Server {
+pub(crate) struct Server {
     listener: UnixListener,
     _file: SocketFile,
 }
@@ -106,7 +106,7 @@ impl Server {
     ///
     /// # Errors
     /// If another daemon uses the socket, if the path is not a socket, or if the file system refuses.
-    pub fn bind(path: &Path) -> Result<Server, ControlError> {
+    pub(crate) fn bind(path: &Path) -> Result<Server, ControlError> {
         make_directory(path)?;
         let lock = lock(path)?;
         remove_stale(path)?;
@@ -116,7 +116,7 @@ impl Server {
 
     /// Serves clients until this future is dropped. A request that is being served then is still answered, if the
     /// runtime continues.
-    pub async fn run(self, handler: Handler, recorder: Recorder) {
+    pub(crate) async fn run(self, handler: Handler, recorder: Recorder) {
         let slots = ConnectionLimit::new(LIMITS);
         loop {
             // First let tasks read the requests that have arrived. Otherwise a new connection could take their slots.

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 /// Maximum number of notes. The ones that have ended first are forgotten.
 const MAX_NOTES: usize = 4096;
 /// A shorter interruption is a failover, not an outage.
-pub const MIN_OUTAGE_MS: u64 = 3000;
+pub(crate) const MIN_OUTAGE_MS: u64 = 3000;
 /// Maximum time by which a move is dated after the end of the note that it belongs to. Clocks differ.
 const MAX_LAG_MS: u64 = 5000;
 
 /// An outage as one node has seen it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Note {
+pub(crate) struct Note {
     /// Identifies the note, together with its VIP and its node. Its time cannot, because that is converted between clocks.
     pub id: u64,
     pub outage: Outage,
@@ -25,7 +25,7 @@ pub(super) struct Notes(BTreeMap<(String, u64, String), Note>);
 
 impl Notes {
     /// Returns true if anything is new. The earliest end of an outage counts, because a node that was away sees it late.
-    pub fn add(&mut self, notes: Vec<Note>) -> bool {
+    pub(crate) fn add(&mut self, notes: Vec<Note>) -> bool {
         let mut is_new = false;
         for Note { id, outage } in notes {
             let outage = outage.bounded();
@@ -55,12 +55,12 @@ impl Notes {
     }
 
     /// The known version of this note, if it ends earlier.
-    pub fn shorter_than(&self, note: &Note) -> Option<Note> {
+    pub(crate) fn shorter_than(&self, note: &Note) -> Option<Note> {
         let known = self.0.get(&(note.outage.vip.clone(), note.id, note.outage.noted_by.clone()))?;
         (known.outage.down_ms? < note.outage.down_ms.unwrap_or(u64::MAX)).then(|| known.clone())
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Note> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Note> {
         self.0.values()
     }
 
@@ -74,7 +74,7 @@ impl Notes {
     }
 
     /// Adds what new owners could not know, because they had just started. `changes`: the oldest one first.
-    pub fn complete(&self, changes: &mut [OwnerChange]) {
+    pub(crate) fn complete(&self, changes: &mut [OwnerChange]) {
         let mut previous = BTreeMap::new();
         for change in changes {
             let before = previous.insert(change.vip.clone(), (change.unix_ms, change.to.clone()));
@@ -92,7 +92,7 @@ impl Notes {
     }
 
     /// Each outage once, the oldest one first. `changes`: as [completed](Notes::complete).
-    pub fn outages(&self, changes: &[OwnerChange]) -> Vec<Outage> {
+    pub(crate) fn outages(&self, changes: &[OwnerChange]) -> Vec<Outage> {
         // Once a node is no longer cut off, only the next owner's note tells whether the VIP was down.
         let noted = self.iter().map(|note| &note.outage);
         let mut parts: Vec<Outage> =

@@ -2,7 +2,7 @@
 //!
 //! Connections, viewers of the status page and the time of a request are limited, so that clients cannot lock out others.
 
-pub mod metrics;
+pub(crate) mod metrics;
 mod page;
 
 use super::events::Events;
@@ -40,12 +40,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const TEXT: &str = "text/plain; charset=utf-8";
 
 /// Returns the state of the cluster, or `None` if the core thread does not answer.
-pub type Ask = Arc<dyn Fn() -> BoxFuture<'static, Option<Snapshot>> + Send + Sync>;
+pub(crate) type Ask = Arc<dyn Fn() -> BoxFuture<'static, Option<Snapshot>> + Send + Sync>;
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// The data for answers to requests.
 #[derive(Clone)]
-pub struct View {
+pub(crate) struct View {
     pub ask: Ask,
     pub events: Arc<Events>,
     pub owners: Arc<History>,
@@ -59,14 +59,14 @@ impl fmt::Debug for View {
 
 /// The server, if `[web]` is configured. Dropping it stops the server.
 #[derive(Debug, Default)]
-pub struct Running {
+pub(crate) struct Running {
     web: Option<Web>,
     task: JoinSet<()>,
 }
 
 impl Running {
     /// Starts, restarts or stops the server if `web` has changed.
-    pub fn update(&mut self, web: Option<&Web>, view: &View) {
+    pub(crate) fn update(&mut self, web: Option<&Web>, view: &View) {
         if self.web.as_ref() != web {
             *self = Running { web: web.cloned(), task: JoinSet::new() };
             if let Some(web) = web {

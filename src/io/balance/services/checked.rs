@@ -49,7 +49,7 @@ pub(super) struct Notifier {
 }
 
 impl CheckedService {
-    pub fn new(config: Service, earlier: Option<Earlier>, notifier: &Notifier) -> CheckedService {
+    pub(crate) fn new(config: Service, earlier: Option<Earlier>, notifier: &Notifier) -> CheckedService {
         let had_quorum = earlier.as_ref().is_some_and(|earlier| earlier.has_quorum);
         let server = |(at, server): (usize, &Server)| {
             let is_healthy = earlier.as_ref().and_then(|earlier| earlier.is_healthy[at]);
@@ -71,7 +71,7 @@ impl CheckedService {
     }
 
     /// Starts the checks. `delay`: when the next one starts; it is raised for each.
-    pub fn start(&mut self, results: &mpsc::UnboundedSender<CheckResult>, delay: &mut Duration) {
+    pub(crate) fn start(&mut self, results: &mpsc::UnboundedSender<CheckResult>, delay: &mut Duration) {
         let service = self.config.targets[0];
         for (server, config) in self.config.servers.iter().enumerate() {
             for check in config.checks.clone() {
@@ -89,7 +89,7 @@ impl CheckedService {
     }
 
     /// What a service with this new configuration keeps.
-    pub fn state_for(&self, new: &Service) -> Earlier {
+    pub(crate) fn state_for(&self, new: &Service) -> Earlier {
         let is_healthy = |server: &Server| {
             let is_same =
                 |old: &Server| (old.address, old.share.sorry) == (server.address, server.share.sorry);
@@ -103,7 +103,7 @@ impl CheckedService {
     }
 
     /// Takes in a result. Returns true if the weights may have changed.
-    pub fn report(&mut self, result: &CheckResult, notifier: &Notifier) -> bool {
+    pub(crate) fn report(&mut self, result: &CheckResult, notifier: &Notifier) -> bool {
         let (pool, at) = (&mut self.pool, result.server);
         let (before, had_quorum) = (pool.checks(at).health(), pool.has_quorum());
         let was_healthy = pool.is_healthy(at);
@@ -133,7 +133,7 @@ impl CheckedService {
     }
 
     /// Ends the checks, because the service is removed.
-    pub fn stop(self, notifier: &Notifier) {
+    pub(crate) fn stop(self, notifier: &Notifier) {
         if self.config.notify_at_stop {
             let healthy = self.config.servers.iter().enumerate().filter(|(at, _)| self.pool.is_healthy(*at));
             healthy.for_each(|(_, server)| notifier.run(&server.notify, false));
@@ -145,7 +145,7 @@ impl CheckedService {
 }
 
 impl Notifier {
-    pub fn start(log: Log) -> Notifier {
+    pub(crate) fn start(log: Log) -> Notifier {
         let (programs, mut queue) = mpsc::channel(MAX_QUEUED_PROGRAMS);
         let task = tokio::task::spawn_blocking(move || {
             while let Some(program) = queue.blocking_recv() {
@@ -157,7 +157,7 @@ impl Notifier {
         Notifier { log, programs, task }
     }
 
-    pub fn log(&self, warning: bool, text: String) {
+    pub(crate) fn log(&self, warning: bool, text: String) {
         match warning {
             true => tracing::warn!("{text}"),
             false => tracing::info!("{text}"),
@@ -166,7 +166,7 @@ impl Notifier {
     }
 
     /// Waits until all programs have run.
-    pub async fn finish(self) {
+    pub(crate) async fn finish(self) {
         drop(self.programs);
         let _ = self.task.await;
     }

@@ -49,7 +49,7 @@ pub(super) struct Marks {
 
 impl Marks {
     /// Writes the rules if the services have changed, or if a firewall has removed or replaced their tables.
-    pub fn set(&mut self, services: &[NodeService]) -> Result<(), FenceError> {
+    pub(crate) fn set(&mut self, services: &[NodeService]) -> Result<(), FenceError> {
         let mut ports = Ports::new();
         for service in services {
             ports.extend(service.target.socket().map(|socket| (socket, service.interface.clone())));

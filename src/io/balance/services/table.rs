@@ -47,7 +47,7 @@ pub(super) struct Entry {
 
 impl Table {
     /// Reads the services that an earlier incarnation has left.
-    pub fn open(file: PathBuf) -> Table {
+    pub(crate) fn open(file: PathBuf) -> Table {
         let succeeds = |words: &&[&str]| {
             let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
             let result = command::run(&Invocation::new(&words, None, LOAD_TIMEOUT));
@@ -68,12 +68,12 @@ impl Table {
         table
     }
 
-    pub fn get(&self, target: Target) -> Option<&Entry> {
+    pub(crate) fn get(&self, target: Target) -> Option<&Entry> {
         self.entries.get(&target)
     }
 
     /// Reads the daemon's services again. Returns true if another program has changed them.
-    pub fn read(&mut self) -> io::Result<bool> {
+    pub(crate) fn read(&mut self) -> io::Result<bool> {
         // After an error, the old socket could still have answers.
         self.ipvs = match Ipvs::open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -96,7 +96,7 @@ impl Table {
     }
 
     /// Makes these services the daemon's, also if they exist already, and removes all others of the daemon.
-    pub fn own(&mut self, targets: BTreeSet<Target>, settings: &service::Ipvs) -> io::Result<()> {
+    pub(crate) fn own(&mut self, targets: BTreeSet<Target>, settings: &service::Ipvs) -> io::Result<()> {
         let ipvs = available(&mut self.ipvs)?;
         for target in self.owned.targets.difference(&targets) {
             if self.entries.remove(target).is_some() {
@@ -128,7 +128,7 @@ impl Table {
     }
 
     /// Gives the service these settings and real servers. If the kernel refuses one server, the others are still set.
-    pub fn set(
+    pub(crate) fn set(
         &mut self,
         target: Target,
         scheduling: &Scheduling,
@@ -175,7 +175,7 @@ impl Table {
 
 impl Entry {
     /// The real servers, without their numbers of connections.
-    pub fn settings(&self) -> impl Iterator<Item = (SocketAddr, Destination)> {
+    pub(crate) fn settings(&self) -> impl Iterator<Item = (SocketAddr, Destination)> {
         self.servers.iter().map(|(address, (settings, _))| (*address, *settings))
     }
 }

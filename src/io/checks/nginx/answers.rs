@@ -36,7 +36,7 @@ pub(super) struct Answers {
 }
 
 impl Answers {
-    pub fn new(check: &Check, plan: &Plan, page: Option<Arc<Client>>, shared: Arc<Shared>) -> Answers {
+    pub(crate) fn new(check: &Check, plan: &Plan, page: Option<Arc<Client>>, shared: Arc<Shared>) -> Answers {
         Answers {
             page,
             liveness: Liveness::new(plan.limits.master.clone(), plan.endpoints.clone(), check.counting.fall),
@@ -54,7 +54,7 @@ impl Answers {
     }
 
     /// `restarting`: true while nginx is being restarted.
-    pub async fn run(mut self, mut restarting: watch::Receiver<bool>, report: ReportPart) {
+    pub(crate) async fn run(mut self, mut restarting: watch::Receiver<bool>, report: ReportPart) {
         let mut schedule = schedule(&self.check);
         loop {
             schedule.tick().await;

@@ -42,7 +42,7 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    pub fn new(limits: Limits) -> Workers {
+    pub(crate) fn new(limits: Limits) -> Workers {
         Workers {
             limits,
             cpu_times: BTreeMap::new(),
@@ -52,7 +52,7 @@ impl Workers {
     }
 
     /// Records the current state. Call this before each request. Returns the number of workers.
-    pub fn record(&mut self) -> usize {
+    pub(crate) fn record(&mut self) -> usize {
         let now = Instant::now();
         let old = std::mem::take(&mut self.cpu_times);
         for pid in worker_pids(&self.limits.master) {
@@ -67,7 +67,7 @@ impl Workers {
     }
 
     /// Call this after a request has failed. Returns which limit was reached, or `None` if the failure has another cause.
-    pub fn limit_reached(&self, kind: FailureKind) -> Option<String> {
+    pub(crate) fn limit_reached(&self, kind: FailureKind) -> Option<String> {
         // A guessed limit can explain a closed connection, but must not excuse a worker that hangs.
         let guess = (kind == FailureKind::Closed).then_some(super::conf::WORKER_CONNECTIONS);
         let connections = self.limits.worker_connections.or(guess);
@@ -92,7 +92,7 @@ impl Workers {
 
     /// Call this after a test has passed. Returns the limit because of which nginx has turned a client away since
     /// the test before.
-    pub fn clients_turned_away(&self) -> Option<String> {
+    pub(crate) fn clients_turned_away(&self) -> Option<String> {
         // nginx also reports when it closes idle connections to make room.
         self.logged_since(&self.earlier_log_lengths, |message| !message.contains("reusing connections"))
     }

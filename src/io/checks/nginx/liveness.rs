@@ -91,7 +91,7 @@ struct Finding {
 }
 
 impl Liveness {
-    pub fn new(master: Source, endpoints: Vec<SocketAddr>, fall: u32) -> Liveness {
+    pub(crate) fn new(master: Source, endpoints: Vec<SocketAddr>, fall: u32) -> Liveness {
         let mut sampler = Sampler { source: master, master: None, children: Vec::new(), inodes: Vec::new() };
         let sampler =
             BlockingWorker::new("nginx state", move |(), result| drop(result.send(sampler.sample())));
@@ -99,7 +99,7 @@ impl Liveness {
     }
 
     /// Forgets all earlier results.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.proven = None;
         self.finding.failures = 0;
     }
@@ -108,7 +108,7 @@ impl Liveness {
     ///
     /// # Errors
     /// If nginx does not run or hangs. [`FailureKind::Closed`]: it works, but has closed the connection early.
-    pub async fn test(&mut self, timeout: Duration) -> Result<(), Failure> {
+    pub(crate) async fn test(&mut self, timeout: Duration) -> Result<(), Failure> {
         let deadline = Instant::now() + timeout;
         let first = match self.sampler.run((), timeout).await {
             Ok(Some(sample)) => sample,

@@ -69,7 +69,7 @@ impl Mounts {
 }
 
 impl LogDisk {
-    pub fn new(required: Requirements) -> LogDisk {
+    pub(crate) fn new(required: Requirements) -> LogDisk {
         LogDisk {
             mount_points: vec![None; required.dirs.len()],
             required,
@@ -82,7 +82,7 @@ impl LogDisk {
     ///
     /// # Errors
     /// If nginx cannot write its logs. This is certain, because the kernel says so.
-    pub fn check(&mut self, writes: bool) -> Result<(), String> {
+    pub(crate) fn check(&mut self, writes: bool) -> Result<(), String> {
         let mounted = self.mounts.get().unwrap_or_default();
         if let Some(missing) = self.required.mounts.iter().find(|mount| !mounted.contains(mount)) {
             return Err(format!("{} is not mounted", missing.display()));

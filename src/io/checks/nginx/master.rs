@@ -69,7 +69,7 @@ impl Process {
 
 impl Source {
     /// Returns the process ID, without checking that the process is an nginx.
-    pub fn pid(&self) -> Option<u32> {
+    pub(crate) fn pid(&self) -> Option<u32> {
         match self {
             Source::File(path) => fs::read_to_string(path).ok()?.trim().parse().ok(),
             Source::Pid(pid) => Some(*pid),
@@ -115,7 +115,7 @@ impl Source {
 }
 
 impl Master {
-    pub fn new(source: Source) -> Master {
+    pub(crate) fn new(source: Source) -> Master {
         let worker_source = source.clone();
         let worker =
             BlockingWorker::new("nginx pid", move |(), result| drop(result.send(worker_source.find())));
@@ -123,7 +123,7 @@ impl Master {
     }
 
     /// Waits for the next change. The first call returns the current state. Must not be canceled.
-    pub async fn next_event(&mut self) -> MasterEvent {
+    pub(crate) async fn next_event(&mut self) -> MasterEvent {
         let mut empty_since = None;
         loop {
             let event = match self.process.take() {
@@ -196,7 +196,7 @@ impl Master {
     }
 
     /// Whether the master runs now.
-    pub async fn is_running(&mut self) -> bool {
+    pub(crate) async fn is_running(&mut self) -> bool {
         matches!(self.find().await, Some(Ok(())))
     }
 

@@ -36,7 +36,7 @@ pub(super) struct Restarter {
 
 impl Restarter {
     /// `name`: name of the check.
-    pub fn new(name: &str, restart: &Restart, shared: Arc<Shared>) -> Restarter {
+    pub(crate) fn new(name: &str, restart: &Restart, shared: Arc<Shared>) -> Restarter {
         let Restart { command, timeout } = restart.clone();
         let worker = BlockingWorker::new(&format!("{name} restart"), move |(), sender| {
             let (result, program) = match command::run(&Invocation::new(&command, None, timeout)) {
@@ -56,12 +56,12 @@ impl Restarter {
     }
 
     /// Returns false if the last restart was less than a minute ago.
-    pub fn may_restart(&self) -> bool {
+    pub(crate) fn may_restart(&self) -> bool {
         locked(&self.shared.restarted_at).is_none_or(|at| at.elapsed() >= MIN_RESTART_INTERVAL)
     }
 
     /// Runs the command, and waits until nginx runs and answers.
-    pub async fn restart(&mut self, nginx: &mut Master, test: &Test) -> Result<(), String> {
+    pub(crate) async fn restart(&mut self, nginx: &mut Master, test: &Test) -> Result<(), String> {
         let deadline = Instant::now() + self.restart.timeout;
         *locked(&self.shared.restarted_at) = Some(Instant::now());
         let command = shown_command(&self.restart.command);

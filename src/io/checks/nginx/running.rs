@@ -85,7 +85,12 @@ impl Finder {
     ///
     /// # Errors
     /// If no nginx runs, or several run and it is unclear which one is meant.
-    pub fn find(&mut self, pid_file: Option<&Path>, vips: &[IpAddr], seen_at: u64) -> Result<Master, String> {
+    pub(crate) fn find(
+        &mut self,
+        pid_file: Option<&Path>,
+        vips: &[IpAddr],
+        seen_at: u64,
+    ) -> Result<Master, String> {
         if let Some(file) = pid_file {
             return named_in(file).map(master).ok_or_else(|| NOT_RUNNING.into());
         }

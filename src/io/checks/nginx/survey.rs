@@ -50,12 +50,12 @@ pub(super) struct Survey {
 }
 
 impl Survey {
-    pub fn new(shared: Arc<Shared>) -> Survey {
+    pub(crate) fn new(shared: Arc<Shared>) -> Survey {
         Survey { shared, sites: Vec::new(), workers: Vec::new(), task: JoinSet::new() }
     }
 
     /// Begins again, because nginx has started, stopped or reloaded.
-    pub fn follow(&mut self, state: &NginxState) {
+    pub(crate) fn follow(&mut self, state: &NginxState) {
         if let Some(info) = &state.info {
             locked(&self.shared.http_sockets).clone_from(&info.http_sockets);
         }

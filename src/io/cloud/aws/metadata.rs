@@ -14,7 +14,7 @@ pub(super) struct Metadata<'a> {
 }
 
 impl Metadata<'_> {
-    pub async fn open(service: &Client) -> Result<Metadata<'_>> {
+    pub(crate) async fn open(service: &Client) -> Result<Metadata<'_>> {
         let headers = [("x-aws-ec2-metadata-token-ttl-seconds", "60")];
         let Response { status, text, .. } = service.ask("PUT", "/latest/api/token", &headers).await?;
         if !status.is_success() {
@@ -24,7 +24,7 @@ impl Metadata<'_> {
     }
 
     /// `None`: the instance has no such value.
-    pub async fn find(&self, path: &str) -> Result<Option<String>> {
+    pub(crate) async fn find(&self, path: &str) -> Result<Option<String>> {
         let headers = [("x-aws-ec2-metadata-token", self.token.expose())];
         let response = self.service.ask("GET", &format!("/latest/meta-data/{path}"), &headers).await?;
         match response.status.as_u16() {
@@ -34,12 +34,12 @@ impl Metadata<'_> {
         }
     }
 
-    pub async fn get(&self, path: &str) -> Result<String> {
+    pub(crate) async fn get(&self, path: &str) -> Result<String> {
         self.find(path).await?.ok_or_else(|| format!("the metadata service has no {path}").into())
     }
 
     /// Whether one of the networks that are listed at this path contains the address.
-    pub async fn contains(&self, path: &str, ip: IpAddr) -> Result<bool> {
+    pub(crate) async fn contains(&self, path: &str, ip: IpAddr) -> Result<bool> {
         let list = self.find(path).await?.unwrap_or_default();
         Ok(list.lines().any(|line| line.parse().is_ok_and(|net: IpNet| net.contains(&ip))))
     }

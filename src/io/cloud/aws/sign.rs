@@ -26,7 +26,7 @@ pub(super) struct Request<'a> {
 
 impl Credentials {
     /// Returns the value of the header `authorization`.
-    pub fn sign(&self, Request { region, service, time, path, headers, body }: Request<'_>) -> String {
+    pub(crate) fn sign(&self, Request { region, service, time, path, headers, body }: Request<'_>) -> String {
         let hash = |text: &str| HEXLOWER.encode(digest::digest(&digest::SHA256, text.as_bytes()).as_ref());
         let mac = |key: Vec<u8>, text: &str| {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes()).as_ref().to_vec()

@@ -36,7 +36,7 @@ pub(super) struct Interface {
 }
 
 impl Instance {
-    pub async fn ask(metadata: &Client, vip: IpAddr) -> Result<Instance> {
+    pub(crate) async fn ask(metadata: &Client, vip: IpAddr) -> Result<Instance> {
         let json =
             parse(&metadata.text("/metadata/instance?api-version=2021-02-01", METADATA_HEADERS).await?)?;
         // The metadata service only answers the primary address of the primary interface.
@@ -78,14 +78,14 @@ impl Instance {
         })
     }
 
-    pub fn api_url(&self) -> Result<&'static str> {
+    pub(crate) fn api_url(&self) -> Result<&'static str> {
         let found = ENVIRONMENTS.iter().find(|(name, _)| name.eq_ignore_ascii_case(&self.environment));
         let unknown = || format!("the API of {} is not known; set AZURE_API_URL to it", self.environment);
         Ok(found.ok_or_else(unknown)?.1)
     }
 
     /// The interface in the subnet of a route's present next hop, or otherwise the primary one.
-    pub fn interface_beside(&self, hop: Option<IpAddr>) -> &Interface {
+    pub(crate) fn interface_beside(&self, hop: Option<IpAddr>) -> &Interface {
         let is_beside =
             |it: &&Interface| it.subnet.zip(hop).is_some_and(|(subnet, hop)| subnet.contains(&hop));
         self.interfaces.iter().find(is_beside).unwrap_or(&self.interfaces[0])

@@ -46,7 +46,7 @@ pub(super) struct Key {
 
 impl Key {
     /// Sends a request with a signature (draft-cavage-http-signatures-08). `Value::Null`: without a body.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         client: &Client,
         method: &str,

@@ -30,14 +30,14 @@ const SIGN_OF_LIFE_INTERVAL: (Duration, Duration) = (Duration::from_secs(100), D
 const SILENT_NODE_RETENTION: Duration = Duration::from_secs(15 * 60);
 
 /// A running chitchat task.
-pub struct ChitchatTask {
+pub(crate) struct ChitchatTask {
     handle: ChitchatHandle,
     feed: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
 }
 
 impl ChitchatTask {
     /// Starts chitchat. It sends through `outbox` and receives what [`ChitchatTask::feed`] gets.
-    pub async fn spawn(
+    pub(crate) async fn spawn(
         settings: &Settings,
         me: Id,
         outbox: &Arc<dyn Outbox>,
@@ -71,7 +71,7 @@ impl ChitchatTask {
     }
 
     /// Returns the reason when chitchat has ended, which it never should.
-    pub async fn ended(&self) -> String {
+    pub(crate) async fn ended(&self) -> String {
         match self.handle.termination_watcher().await {
             Ok(()) => "it stopped".into(),
             Err(error) => format!("{error:#}"),
@@ -79,7 +79,7 @@ impl ChitchatTask {
     }
 
     /// Gives chitchat a message that the filter has written.
-    pub fn feed(&self, from: SocketAddr, bytes: &[u8]) -> Result<(), Fault> {
+    pub(crate) fn feed(&self, from: SocketAddr, bytes: &[u8]) -> Result<(), Fault> {
         let message = ChitchatMessage::deserialize(&mut &bytes[..]).map_err(|error| {
             tracing::debug!(%error, "chitchat cannot read a message of the filter, which is a bug in haclusterd");
             Fault::Undecodable
@@ -89,7 +89,7 @@ impl ChitchatTask {
 
     /// Stores a verified record if chitchat does not know its ID. In a message, chitchat ignores such a record until a digest has
     /// named the ID, so it could not pass the record on.
-    pub async fn introduce(&self, record: &Update) {
+    pub(crate) async fn introduce(&self, record: &Update) {
         let (id, version) = (chitchat_id(record.id), record.version);
         let store = |chitchat: &mut chitchat::Chitchat| {
             if chitchat.node_state(&id).is_none() {
@@ -103,7 +103,7 @@ impl ChitchatTask {
 
     /// Sets this node's record. chitchat numbers versions itself, but the version must be the signed `seq` of the
     /// record, also after a restart of chitchat.
-    pub async fn set(&self, seq: u64, text: &str) {
+    pub(crate) async fn set(&self, seq: u64, text: &str) {
         let set = |chitchat: &mut chitchat::Chitchat| {
             let state = chitchat.self_node_state();
             state.set_max_version(seq - 1);
@@ -113,25 +113,25 @@ impl ChitchatTask {
     }
 
     /// Exchanges all records that either this node or the peer lacks.
-    pub fn exchange(&self, peer: SocketAddr) {
+    pub(crate) fn exchange(&self, peer: SocketAddr) {
         // Fails only if chitchat has ended, which `ended` reports.
         let _ = self.handle.gossip(peer);
     }
 
     /// This node's heartbeat, to continue from it after a restart of chitchat.
-    pub async fn heartbeat(&self) -> Heartbeat {
+    pub(crate) async fn heartbeat(&self) -> Heartbeat {
         self.handle.with_chitchat(|chitchat| chitchat.self_node_state().heartbeat()).await
     }
 
     /// Continues from the heartbeat of an earlier chitchat task. Peers do not accept a lower one as a sign of life.
-    pub async fn resume(&self, heartbeat: Heartbeat) {
+    pub(crate) async fn resume(&self, heartbeat: Heartbeat) {
         let resume = |chitchat: &mut chitchat::Chitchat| {
             chitchat.self_node_state().try_set_heartbeat(heartbeat);
         };
         self.handle.with_chitchat(resume).await;
     }
 
-    pub async fn stop(self) {
+    pub(crate) async fn stop(self) {
         // It only fails if chitchat has ended already.
         let _ = self.handle.shutdown().await;
     }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Why a message, or a part of one, was dropped. Each drop counts once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fault {
+pub(crate) enum Fault {
     /// Cannot be read as a message or a record.
     Undecodable,
     /// Has a key other than `record`, or a deletion. haclusterd writes neither.
@@ -47,15 +47,15 @@ const NAMES: [&str; Fault::Restart as usize + 1] = [
 
 /// Counts each [`Fault`] since the start.
 #[derive(Debug, Default)]
-pub struct Tally([AtomicU64; NAMES.len()]);
+pub(crate) struct Tally([AtomicU64; NAMES.len()]);
 
 impl Tally {
-    pub fn add(&self, fault: Fault) {
+    pub(crate) fn add(&self, fault: Fault) {
         self.0[fault as usize].fetch_add(1, Ordering::Relaxed);
     }
 
     /// The counts by their names.
-    pub fn snapshot(&self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn snapshot(&self) -> BTreeMap<&'static str, u64> {
         NAMES.into_iter().zip(self.0.iter().map(|count| count.load(Ordering::Relaxed))).collect()
     }
 }

@@ -32,7 +32,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Maximum number of members: those that the engine can track, and this node. A digest of so many is 10 kB.
-pub const MAX_MEMBERS: usize = MAX_PEERS + 1;
+pub(crate) const MAX_MEMBERS: usize = MAX_PEERS + 1;
 /// Maximum number of incarnations of one node. If it restarts more often, its records are still reported, but not
 /// passed on, until old ones are forgotten.
 const MAX_INCARNATIONS: usize = 32;
@@ -51,7 +51,7 @@ const MAX_BAD_SIGNATURES: usize = 8;
 const RELAYED_HEARTBEAT: u64 = 1;
 
 /// Filters the messages of all peers.
-pub struct GossipFilter {
+pub(crate) struct GossipFilter {
     me: Id,
     cluster: String,
     keys: Arc<dyn Keys>,
@@ -78,7 +78,7 @@ struct KnownRecord {
 
 /// What [`GossipFilter::pass`] makes of a message.
 #[derive(Default)]
-pub struct Filtered {
+pub(crate) struct Filtered {
     /// The message for chitchat. `None`: nothing may pass.
     pub passed: Option<Vec<u8>>,
     /// The records in it that have come without a digest.
@@ -90,7 +90,7 @@ pub struct Filtered {
 }
 
 impl GossipFilter {
-    pub fn new(
+    pub(crate) fn new(
         me: Id,
         cluster: ClusterId,
         keys: Arc<dyn Keys>,
@@ -112,18 +112,18 @@ impl GossipFilter {
     }
 
     /// Continues with another generation of this node.
-    pub fn set_generation(&mut self, generation: u64) {
+    pub(crate) fn set_generation(&mut self, generation: u64) {
         self.me.generation = generation;
     }
 
     /// Returns true if a verified record has this address.
-    pub fn has_record_at(&self, addr: SocketAddr) -> bool {
+    pub(crate) fn has_record_at(&self, addr: SocketAddr) -> bool {
         let mut ids = self.incarnations.keys().chain(self.overflow.values().map(|(id, _)| id));
         ids.any(|id| (id.addr.ip(), id.addr.port()) == (addr.ip(), addr.port()))
     }
 
     /// Encodes those parts of a message again that chitchat may have.
-    pub fn pass(&mut self, sender: NodeId, bytes: &[u8], now: Instant) -> Filtered {
+    pub(crate) fn pass(&mut self, sender: NodeId, bytes: &[u8], now: Instant) -> Filtered {
         self.unreadable.clear();
         let message = wire::decode(bytes).and_then(|message| {
             let newer = match &message {

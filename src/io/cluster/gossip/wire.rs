@@ -28,9 +28,9 @@ use haclusterd_proto::member::MAX_TEXT;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// The only key that members use.
-pub const KEY: &str = "record";
+pub(crate) const KEY: &str = "record";
 /// Maximum message size in bytes, the same as chitchat's. It also limits a digest to about 900 IDs.
-pub const MAX_MESSAGE: usize = 65_507;
+pub(crate) const MAX_MESSAGE: usize = 65_507;
 /// Maximum size of a decompressed block in bytes. chitchat uses blocks of this size.
 const MAX_BLOCK: usize = 16_384;
 /// Maximum number of blocks in a message, enough for the largest records of 128 members. More do not fit into a
@@ -41,7 +41,7 @@ const MAGIC: u16 = 45_139;
 
 /// chitchat's ID for one incarnation of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Id {
+pub(crate) struct Id {
     pub node: NodeId,
     pub generation: u64,
     pub addr: SocketAddr,
@@ -49,7 +49,7 @@ pub struct Id {
 
 /// A chitchat message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Message {
+pub(crate) enum Message {
     Syn { cluster: String, digest: Vec<DigestEntry> },
     SynAck { digest: Vec<DigestEntry>, delta: Vec<Update> },
     Ack { delta: Vec<Update> },
@@ -58,7 +58,7 @@ pub enum Message {
 
 /// The latest version that the sender has of a node's record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DigestEntry {
+pub(crate) struct DigestEntry {
     pub id: Id,
     pub heartbeat: u64,
     pub version: u64,
@@ -66,7 +66,7 @@ pub struct DigestEntry {
 
 /// A node's signed record, and its version in chitchat.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Update {
+pub(crate) struct Update {
     pub id: Id,
     pub text: String,
     pub version: u64,
@@ -77,7 +77,7 @@ pub struct Update {
 /// # Errors
 /// Why the message is dropped: it is too large, is not a chitchat message, or uses something that haclusterd never
 /// does.
-pub fn decode(bytes: &[u8]) -> Result<Message, Fault> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<Message, Fault> {
     if bytes.len() > MAX_MESSAGE {
         return Err(Fault::Oversize);
     }
@@ -199,7 +199,7 @@ fn read_id(reader: &mut &[u8]) -> Result<Id, Fault> {
 
 /// Writes a message for chitchat, without compression.
 #[must_use]
-pub fn encode(message: &Message) -> Vec<u8> {
+pub(crate) fn encode(message: &Message) -> Vec<u8> {
     let mut out = MAGIC.to_le_bytes().to_vec();
     out.push(0);
     match message {

@@ -38,7 +38,7 @@ pub(super) fn derive(der: &[u8], purpose: &[u8]) -> [u8; 32] {
 }
 
 impl Key {
-    pub fn generate() -> Result<Key, IdentityError> {
+    pub(crate) fn generate() -> Result<Key, IdentityError> {
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, &SystemRandom::new());
         Key::new(key.map_err(IdentityError::ours)?.as_ref())
             .ok_or_else(|| IdentityError::ours("unusable key"))
@@ -60,7 +60,7 @@ impl Key {
     }
 
     /// Creates the key that will replace this one.
-    pub fn successor(&self) -> Result<Key, IdentityError> {
+    pub(crate) fn successor(&self) -> Result<Key, IdentityError> {
         Ok(Key { reset_secret: self.reset_secret, ..Key::generate()? })
     }
 
@@ -68,7 +68,7 @@ impl Key {
     ///
     /// # Errors
     /// What is wrong with the file.
-    pub fn from_pem(pem: &[u8]) -> Result<(Key, NodeId), &'static str> {
+    pub(crate) fn from_pem(pem: &[u8]) -> Result<(Key, NodeId), &'static str> {
         if pem.trim_ascii().is_empty() {
             return Err("the file is empty");
         }
@@ -88,7 +88,7 @@ impl Key {
     }
 
     /// The content of the file with this key of `node`.
-    pub fn to_pem(&self, node: NodeId) -> String {
+    pub(crate) fn to_pem(&self, node: NodeId) -> String {
         let base64 = data_encoding::BASE64.encode(&self.der);
         let lines: Vec<&str> =
             base64.as_bytes().chunks(64).filter_map(|line| std::str::from_utf8(line).ok()).collect();

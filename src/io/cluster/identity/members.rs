@@ -30,7 +30,7 @@ impl Members {
     }
 
     /// Replaces the document, and notes the keys in its proofs.
-    pub fn update_with_proofs(&self, newest: &ProvenDocument) {
+    pub(crate) fn update_with_proofs(&self, newest: &ProvenDocument) {
         let deciders = newest.proofs.iter().flat_map(|proof| &proof.deciders);
         self.earlier_keys.store(Arc::new(deciders.filter(|key| key.generation() > 0).cloned().collect()));
         self.update(Arc::new(newest.document.clone()));
@@ -38,7 +38,7 @@ impl Members {
 
     /// The node that has presented this key in a handshake. It need not be a member. `None`: a member has replaced the key.
     #[must_use]
-    pub fn node_with(&self, key: &PublicKey) -> Option<NodeId> {
+    pub(crate) fn node_with(&self, key: &PublicKey) -> Option<NodeId> {
         let document = self.document.load();
         let members = document.as_ref().map_or(&[][..], |document| &document.members);
         if let Some(member) = members.iter().find(|member| member.key.is_same(key)) {
@@ -49,12 +49,12 @@ impl Members {
     }
 
     /// Sets the nodes of the old cluster that no decided version has had yet, with their names.
-    pub fn set_awaited(&self, nodes: Vec<(NodeId, String)>) {
+    pub(crate) fn set_awaited(&self, nodes: Vec<(NodeId, String)>) {
         self.old_nodes.store(Arc::new(nodes));
     }
 
     /// Forgets the nodes of the old cluster that a decided document has. Returns the others, or `None` if nothing changes.
-    pub fn forget_arrived(&self) -> Option<Vec<(NodeId, String)>> {
+    pub(crate) fn forget_arrived(&self) -> Option<Vec<(NodeId, String)>> {
         let document = self.document.load_full().filter(|document| !document.is_draft())?;
         let before = self.old_nodes.load_full();
         let rest: Vec<_> = before.iter().filter(|(node, _)| document.lacks(*node)).cloned().collect();
@@ -66,7 +66,7 @@ impl Members {
     }
 
     /// Notes nodes that have only joined in a replaced history. Returns false if there are too many.
-    pub fn add_strays(&self, nodes: &[NodeId]) -> bool {
+    pub(crate) fn add_strays(&self, nodes: &[NodeId]) -> bool {
         let all: BTreeSet<NodeId> = self.strays.load().iter().chain(nodes).copied().collect();
         let fits = all.len() <= MAX_REMOVED;
         if fits {
@@ -77,7 +77,7 @@ impl Members {
 
     /// The awaited nodes, with their names or short IDs.
     #[must_use]
-    pub fn awaited(&self) -> BTreeMap<NodeId, String> {
+    pub(crate) fn awaited(&self) -> BTreeMap<NodeId, String> {
         let Some(document) = self.document.load_full() else { return BTreeMap::new() };
         let voters = document.voters.voters.iter().map(|node| (*node, node.short()));
         let all = voters.chain(self.old_nodes.load().to_vec());
@@ -93,13 +93,13 @@ impl Members {
 
     /// Returns true for members and awaited nodes.
     #[must_use]
-    pub fn belongs(&self, node: NodeId) -> bool {
+    pub(crate) fn belongs(&self, node: NodeId) -> bool {
         self.get(node).is_some() || self.awaited().contains_key(&node)
     }
 
     /// Returns true if the node may connect: it belongs to the cluster, or it is only told that it no longer does.
     #[must_use]
-    pub fn may_connect(&self, node: NodeId) -> bool {
+    pub(crate) fn may_connect(&self, node: NodeId) -> bool {
         let document = self.document.load();
         self.belongs(node)
             || self.strays.load().contains(&node)
@@ -108,7 +108,7 @@ impl Members {
 
     /// Returns true if a member has signed the message.
     #[must_use]
-    pub fn verify(&self, node: NodeId, message: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn verify(&self, node: NodeId, message: &[u8], signature: &[u8]) -> bool {
         let document = self.document.load();
         let member = document.as_ref().and_then(|document| document.member(node));
         member.is_some_and(|member| member.key.verifies(message, signature))

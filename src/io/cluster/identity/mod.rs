@@ -13,8 +13,8 @@ mod members;
 pub mod store;
 pub mod tls;
 
-pub use members::Members;
-pub use store::StoreError;
+pub(crate) use members::Members;
+pub(crate) use store::StoreError;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use haclusterd_proto::NodeId;
@@ -70,7 +70,7 @@ pub struct Identity {
 }
 
 /// Fails if the directory already has an identity.
-pub fn refuse_existing(dir: &Path) -> Result<(), IdentityError> {
+pub(crate) fn refuse_existing(dir: &Path) -> Result<(), IdentityError> {
     let path = dir.join(IDENTITY_FILE);
     if path.symlink_metadata().is_ok() { Err(IdentityError::Exists { path }) } else { Ok(()) }
 }
@@ -138,7 +138,7 @@ impl Identity {
 
     /// The key that waits for the cluster. `None`: there is none.
     #[must_use]
-    pub fn next_key(&self) -> Option<PublicKey> {
+    pub(crate) fn next_key(&self) -> Option<PublicKey> {
         self.keys.next.load().as_ref().map(|next| next.public.clone())
     }
 
@@ -156,7 +156,7 @@ impl Identity {
     }
 
     /// Accepts the members of a cluster document. If it has this node's next key, uses that from now on.
-    pub fn follow(&self, newest: &ProvenDocument) {
+    pub(crate) fn follow(&self, newest: &ProvenDocument) {
         self.members.update_with_proofs(newest);
         let own = newest.document.member(self.node).map(|member| &member.key);
         if let Some(next) = self.keys.next.load_full()
@@ -168,7 +168,7 @@ impl Identity {
     }
 
     /// Makes `identity.pem` the file of a next key that is now in use. That deletes the previous key.
-    pub fn store_present_key(&self, dir: &Path) -> Result<(), StoreError> {
+    pub(crate) fn store_present_key(&self, dir: &Path) -> Result<(), StoreError> {
         if !dir.join(NEXT_FILE).exists() {
             return Ok(());
         }
@@ -182,7 +182,7 @@ impl Identity {
 
     /// Signs with the node's key (ECDSA P-256 with SHA-256).
     #[must_use]
-    pub fn sign(&self, message: &[u8]) -> Vec<u8> {
+    pub(crate) fn sign(&self, message: &[u8]) -> Vec<u8> {
         let signature = self.keys.present.load().pair.sign(&SystemRandom::new(), message);
         signature.expect("the kernel has random bytes after boot").as_ref().to_vec()
     }
@@ -190,19 +190,19 @@ impl Identity {
     /// Derives a secret from the node's key. Only this node can compute it, and it stays the same after a restart with the same key.
     /// Each `purpose` gives a different secret.
     #[must_use]
-    pub fn secret(&self, purpose: &[u8]) -> [u8; 32] {
+    pub(crate) fn secret(&self, purpose: &[u8]) -> [u8; 32] {
         keys::derive(&self.first.der, purpose)
     }
 
     /// The secret for stateless resets and connection IDs. It stays the same with a new key.
     #[must_use]
-    pub fn reset_secret(&self) -> [u8; 32] {
+    pub(crate) fn reset_secret(&self) -> [u8; 32] {
         self.first.reset_secret
     }
 
     /// Members that know this key can connect to this node while outsiders flood it. Gossip sends it to them.
     #[must_use]
-    pub fn dial_key(&self) -> [u8; 16] {
+    pub(crate) fn dial_key(&self) -> [u8; 16] {
         let secret = self.secret(b"haclusterd dial key v1");
         std::array::from_fn(|at| secret[at])
     }

@@ -39,7 +39,7 @@ pub enum StoreError {
 
 impl StoreError {
     #[must_use]
-    pub fn is_full_disk(&self) -> bool {
+    pub(crate) fn is_full_disk(&self) -> bool {
         matches!(self, StoreError::Io { source, .. } if source.kind() == io::ErrorKind::StorageFull)
     }
 }
@@ -96,7 +96,7 @@ impl StateDir {
     ///
     /// # Errors
     /// If other users may write to the directory, so that it cannot be locked.
-    pub fn owner(path: &Path) -> Result<(u32, u32), StoreError> {
+    pub(crate) fn owner(path: &Path) -> Result<(u32, u32), StoreError> {
         let about = fs::metadata(path).map_err(io_error("open", path))?;
         let mode = about.permissions().mode() & 0o7777;
         if mode & 0o022 != 0 {
@@ -109,7 +109,7 @@ impl StateDir {
     ///
     /// # Errors
     /// If the file system is full or read-only, or this user must not write there.
-    pub fn check_writable(path: &Path) -> Result<(), StoreError> {
+    pub(crate) fn check_writable(path: &Path) -> Result<(), StoreError> {
         let check = || {
             accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS)?;
             let room = statvfs(path)?;
@@ -122,17 +122,17 @@ impl StateDir {
     }
 
     #[must_use]
-    pub fn dir(&self) -> &Path {
+    pub(crate) fn dir(&self) -> &Path {
         &self.path
     }
 
     #[must_use]
-    pub fn path(&self, name: &str) -> PathBuf {
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
     /// Creates a file. Fails if it already exists.
-    pub fn create(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn create(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let path = self.path(name);
         let draft = self.write_draft(name, bytes)?;
         // Unlike `rename`, `hard_link` fails if the file exists.
@@ -146,7 +146,7 @@ impl StateDir {
     }
 
     /// Writes a file, and replaces the old version if there is one.
-    pub fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), StoreError> {
         let path = self.path(name);
         let draft = self.write_draft(name, bytes)?;
         fs::rename(&draft, &path).map_err(io_error("write", &path))?;
@@ -154,24 +154,24 @@ impl StateDir {
     }
 
     /// Gives a file another name, and replaces the file with that name.
-    pub fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
+    pub(crate) fn rename(&self, from: &str, to: &str) -> Result<(), StoreError> {
         let path = self.path(to);
         fs::rename(self.path(from), &path).map_err(io_error("write", &path))?;
         self.sync()
     }
 
     /// Removes a file that [`StateDir::create`] has created, if a later step has failed.
-    pub fn remove(&self, name: &str) {
+    pub(crate) fn remove(&self, name: &str) {
         let _ = fs::remove_file(self.path(name));
     }
 
     /// Checks that a small file can be written, before a step that cannot be undone.
-    pub fn check_room(&self) -> Result<(), StoreError> {
+    pub(crate) fn check_room(&self) -> Result<(), StoreError> {
         self.check_room_for(16 * 1024)
     }
 
     /// Like [`StateDir::check_room`], for this number of bytes.
-    pub fn check_room_for(&self, size: usize) -> Result<(), StoreError> {
+    pub(crate) fn check_room_for(&self, size: usize) -> Result<(), StoreError> {
         let draft = self.write_draft("room", &vec![0; size]).map_err(|error| match error {
             StoreError::Io { source, .. } => io_error("write to", &self.path)(source),
             other => other,
@@ -217,7 +217,7 @@ fn give(file: File, (user, group): (u32, u32)) -> File {
 ///
 /// # Errors
 /// If other users may open the file, or if it cannot be read.
-pub fn read_private(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+pub(crate) fn read_private(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     let mut file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -71,7 +71,7 @@ pub fn client_config_for_join(identity: &Identity) -> Result<quinn::ClientConfig
 }
 
 /// The client configuration with which a node asks any host whether it was removed.
-pub fn client_config_for_notice(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
+pub(crate) fn client_config_for_notice(identity: &Identity) -> Result<quinn::ClientConfig, IdentityError> {
     client(identity, AcceptedKeys::Any, Protocol::Cluster)
 }
 
@@ -100,7 +100,7 @@ pub fn protocol_of(connection: &quinn::Connection) -> Option<Protocol> {
 
 /// The highest level that both ends of a connection have, or 0 if they have none.
 #[must_use]
-pub fn level_of(connection: &quinn::Connection) -> Level {
+pub(crate) fn level_of(connection: &quinn::Connection) -> Level {
     negotiated(connection).map_or(Level(0), |(_, level)| level)
 }
 
@@ -113,7 +113,7 @@ fn negotiated(connection: &quinn::Connection) -> Option<(Protocol, Level)> {
 
 /// The key at the other end. The handshake has proved that the other end has its private part.
 #[must_use]
-pub fn peer_key(connection: &quinn::Connection) -> Option<PublicKey> {
+pub(crate) fn peer_key(connection: &quinn::Connection) -> Option<PublicKey> {
     let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
     PublicKey::new(chain.first()?)
 }

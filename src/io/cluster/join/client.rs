@@ -107,7 +107,7 @@ impl JoinError {
 
     /// The exit code, from 10 to 29, so that scripts can tell the causes apart.
     #[must_use]
-    pub fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> u8 {
         match self {
             JoinError::Unreachable { .. }
             | JoinError::NothingListens { .. }
@@ -219,7 +219,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub async fn open(
+    pub(crate) async fn open(
         peer: SocketAddr,
         bind: SocketAddr,
         config: quinn::ClientConfig,
@@ -244,12 +244,12 @@ impl Session {
     }
 
     /// Opens a connection of the join protocol with a key that is not kept, for a caller that will try again.
-    pub async fn open_briefly(peer: SocketAddr, own: IpAddr) -> Result<Session, JoinError> {
+    pub(crate) async fn open_briefly(peer: SocketAddr, own: IpAddr) -> Result<Session, JoinError> {
         let config = client_config_for_join(&Identity::generate()?)?;
         Session::open(peer, (own, 0).into(), config, Instant::now() + BRIEF_TIMEOUT).await
     }
 
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         self.connection.close(DONE, b"done");
         self.endpoint.wait_idle().await;
     }

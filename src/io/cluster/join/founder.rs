@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use tokio::time::timeout;
 
 /// A host that would create a cluster.
-pub struct Founder {
+pub(crate) struct Founder {
     listen: SocketAddr,
     key: TokenKey,
     state_dir: PathBuf,
@@ -30,7 +30,7 @@ impl Founder {
     ///
     /// # Errors
     /// If the port is in use, or an earlier promise cannot be read.
-    pub fn start(
+    pub(crate) fn start(
         listen: SocketAddr,
         least: usize,
         key: TokenKey,
@@ -56,7 +56,7 @@ impl Founder {
 
     /// The host that may have created the cluster with this one's promise.
     #[must_use]
-    pub fn promised(&self) -> Option<SocketAddr> {
+    pub(crate) fn promised(&self) -> Option<SocketAddr> {
         locked(&self.founding).promised()
     }
 
@@ -64,7 +64,7 @@ impl Founder {
     ///
     /// # Errors
     /// What it waits for.
-    pub async fn try_to_win(&self, others: &[SocketAddr]) -> Result<(), String> {
+    pub(crate) async fn try_to_win(&self, others: &[SocketAddr]) -> Result<(), String> {
         // A name can have an address of each family for each host.
         let others = others.iter().copied().filter(|host| host.is_ipv4() == self.listen.is_ipv4());
         let hosts: BTreeSet<SocketAddr> = others.clone().chain([self.listen]).collect();

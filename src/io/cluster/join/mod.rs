@@ -2,14 +2,14 @@
 //! messages.
 
 mod client;
-pub mod founder;
-pub mod notice;
-pub mod peers;
+pub(crate) mod founder;
+pub(crate) mod notice;
+pub(crate) mod peers;
 mod server;
-pub mod token_file;
+pub(crate) mod token_file;
 
 pub use client::{JoinError, Joined, NodeRequest, join};
-pub use server::{Admit, JoinServer, Offer};
+pub use server::{JoinServer, Offer};
 
 use haclusterd_proto::join::{EXPORTER_LABEL, Exporter};
 use quinn::VarInt;

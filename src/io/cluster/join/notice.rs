@@ -10,7 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use tokio::time::{Instant, timeout};
 
 /// Returns the node at `peer`, and the first message that it sends to this one. Sends nothing.
-pub async fn fetch(peer: SocketAddr, own: IpAddr, identity: &Identity) -> Option<(NodeId, Vec<u8>)> {
+pub(crate) async fn fetch(peer: SocketAddr, own: IpAddr, identity: &Identity) -> Option<(NodeId, Vec<u8>)> {
     let config = tls::client_config_for_notice(identity).ok()?;
     let session = Session::open(peer, (own, 0).into(), config, Instant::now() + BRIEF_TIMEOUT).await.ok()?;
 

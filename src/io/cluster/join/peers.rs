@@ -6,11 +6,11 @@ use crate::io::sys::local;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 /// Maximum number of addresses that are asked at once.
-pub const MAX_PEERS: usize = 32;
+pub(crate) const MAX_PEERS: usize = 32;
 
 /// The present addresses of some seeds.
 #[derive(Debug, Default)]
-pub struct Peers {
+pub(crate) struct Peers {
     /// The most likely one first.
     pub addresses: Vec<SocketAddr>,
     /// A message for each name that has no address.
@@ -20,7 +20,7 @@ pub struct Peers {
 impl Peers {
     /// Waits for the name service.
     #[must_use]
-    pub fn look_up(seeds: &[Seed]) -> Peers {
+    pub(crate) fn look_up(seeds: &[Seed]) -> Peers {
         let mut peers = Peers::default();
         for seed in seeds {
             match addresses_of(seed) {
@@ -32,7 +32,7 @@ impl Peers {
     }
 
     /// Adds those that are new.
-    pub fn add(&mut self, addresses: impl IntoIterator<Item = SocketAddr>) {
+    pub(crate) fn add(&mut self, addresses: impl IntoIterator<Item = SocketAddr>) {
         for address in addresses {
             if !self.addresses.contains(&address) {
                 self.addresses.push(address);
@@ -45,7 +45,7 @@ impl Peers {
 ///
 /// # Errors
 /// If a name has none.
-pub fn addresses_of(seed: &Seed) -> Result<Vec<SocketAddr>, String> {
+pub(crate) fn addresses_of(seed: &Seed) -> Result<Vec<SocketAddr>, String> {
     let (name, port) = match seed {
         Seed::Address(address) => return Ok(vec![*address]),
         Seed::Name(name, port) => (name.as_str(), *port),
@@ -68,7 +68,7 @@ pub fn addresses_of(seed: &Seed) -> Result<Vec<SocketAddr>, String> {
 
 /// Connects to all peers at once, each from the given address, so that dead hosts do not delay a join one after the other.
 /// Returns a result for each of the first [`MAX_PEERS`].
-pub async fn answering(
+pub(crate) async fn answering(
     peers: impl Iterator<Item = (SocketAddr, IpAddr)>,
 ) -> Vec<Result<SocketAddr, JoinError>> {
     let try_one = async |(peer, own)| {

@@ -32,7 +32,7 @@ pub struct Offer {
 }
 
 /// Has the cluster decide that a node is a member and has used a token. Returns the document that says so. The node has at least this level.
-pub type Admit =
+pub(crate) type Admit =
     dyn Fn(Member, TokenId, Level) -> BoxFuture<'static, Result<ProvenDocument, JoinRefusal>> + Send + Sync;
 
 /// Gets the address of this host to which the new node has connected.

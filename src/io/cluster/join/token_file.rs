@@ -14,7 +14,7 @@ const MAX_TOKEN_FILE: u64 = 4096;
 ///
 /// # Errors
 /// If there is no token, with the remedy.
-pub fn read(file: Option<&str>) -> Result<Token, String> {
+pub(crate) fn read(file: Option<&str>) -> Result<Token, String> {
     let text = match file {
         Some("-") => read_from("standard input", std::io::stdin())?,
         Some(path) => {

@@ -65,7 +65,9 @@ pub(super) struct Config {
 
 impl Config {
     /// Opens the endpoints for the first time.
-    pub fn open(settings: &Settings) -> Result<(Config, HashMap<Path, quinn::Endpoint>), TransportError> {
+    pub(crate) fn open(
+        settings: &Settings,
+    ) -> Result<(Config, HashMap<Path, quinn::Endpoint>), TransportError> {
         let (bind, mut server, mut client) =
             (settings.bind, settings.server.clone(), settings.client.clone());
         let Settings { second_bind, reset_secret, dscp, .. } = *settings;
@@ -113,7 +115,7 @@ impl Config {
     }
 
     /// This node's address on a path.
-    pub fn address(&self, path: Path) -> SocketAddr {
+    pub(crate) fn address(&self, path: Path) -> SocketAddr {
         match path {
             Path::First => self.bind,
             Path::Second => self.second_bind.unwrap_or(self.bind),
@@ -121,7 +123,7 @@ impl Config {
     }
 
     /// Opens an endpoint with the same address, port and keys.
-    pub fn reopen(&self, path: Path) -> Result<quinn::Endpoint, TransportError> {
+    pub(crate) fn reopen(&self, path: Path) -> Result<quinn::Endpoint, TransportError> {
         let addr = self.address(path);
         locked(&self.early_sockets).remove(&path);
         let listen = || {

@@ -40,16 +40,16 @@ pub(crate) struct KeyedIds {
 
 impl KeyedIds {
     /// This node's own IDs.
-    pub fn own(key: [u8; 16]) -> KeyedIds {
+    pub(crate) fn own(key: [u8; 16]) -> KeyedIds {
         KeyedIds { key, len: OWN_ID_LEN }
     }
 
     /// The IDs with which members begin connections to the node with this dial key.
-    pub fn of_members(dial_key: [u8; 16]) -> KeyedIds {
+    pub(crate) fn of_members(dial_key: [u8; 16]) -> KeyedIds {
         KeyedIds { key: dial_key, len: MEMBER_ID_LEN }
     }
 
-    pub fn generate(&self) -> ConnectionId {
+    pub(crate) fn generate(&self) -> ConnectionId {
         let random = RandomConnectionIdGenerator::new(self.len / 2).generate_cid();
         ConnectionId::new(&[&random[..], &self.hash(&random)[..self.len / 2]].concat())
     }
@@ -114,14 +114,14 @@ struct Passed {
 }
 
 impl Filter {
-    pub fn new(own: KeyedIds, members: KeyedIds) -> Filter {
+    pub(crate) fn new(own: KeyedIds, members: KeyedIds) -> Filter {
         let passed = || Passed { since: Instant::now(), all: 0, by_source: [0; SOURCES] };
         Filter { own, members, passed: Mutex::new([passed(), passed(), passed()]) }
     }
 
     /// Removes the packets that must not pass from a buffer. All packets in it are `stride` bytes long, except the
     /// last one, which may be shorter. Returns the length of the remaining packets.
-    pub fn clean(&self, buffer: &mut [u8], stride: usize, source: SocketAddr, now: Instant) -> usize {
+    pub(crate) fn clean(&self, buffer: &mut [u8], stride: usize, source: SocketAddr, now: Instant) -> usize {
         let mut rest = 0;
         for start in (0..buffer.len()).step_by(stride.max(1)) {
             let packet = start..buffer.len().min(start + stride);

@@ -83,14 +83,14 @@ pub(super) fn start(
 
 impl Link {
     /// The first address of the host at the other end. It is the same on both paths.
-    pub fn host(&self) -> SocketAddr {
+    pub(crate) fn host(&self) -> SocketAddr {
         match self.addresses.get() {
             Some(Addresses { first, second: Some(second) }) if is_same_address(*second, self.addr) => *first,
             _ => self.addr,
         }
     }
 
-    pub fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         self.connection.close_reason().is_none()
     }
 }

@@ -84,7 +84,7 @@ impl Origin {
 
 impl Links {
     /// Adds a connection, and reports the node as connected if it is its first one.
-    pub fn insert(&self, shared: &Shared, link: &Link) -> Result<(), Refusal> {
+    pub(crate) fn insert(&self, shared: &Shared, link: &Link) -> Result<(), Refusal> {
         let _order = locked(&self.order);
         let first = locked(&self.table).insert(link)?;
         self.publish_second_address(link.node);
@@ -97,7 +97,7 @@ impl Links {
     }
 
     /// Removes a connection, and reports the node as disconnected if it was its last one.
-    pub fn remove(&self, shared: &Shared, link: &Link, reason: String) {
+    pub(crate) fn remove(&self, shared: &Shared, link: &Link, reason: String) {
         let _order = locked(&self.order);
         let last = locked(&self.table).remove(link);
         self.publish_second_address(link.node);
@@ -110,7 +110,7 @@ impl Links {
 
     /// Notes a datagram or a stream that has arrived. Returns the offset at which its message for the daemon begins.
     /// `None`: it has none, or another path has delivered it.
-    pub fn receive(&self, link: &Link, bytes: &[u8]) -> Option<usize> {
+    pub(crate) fn receive(&self, link: &Link, bytes: &[u8]) -> Option<usize> {
         let frame = Frame::of(bytes);
         let mut table = locked(&self.table);
         table.silence.entry(link.node).or_default().arrived(link.path, Instant::now());
@@ -130,7 +130,7 @@ impl Links {
     }
 
     /// The message with the next number for the node of these connections. `None`: it only needs one connection.
-    pub fn numbered(&self, links: &[Link], message: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn numbered(&self, links: &[Link], message: &[u8]) -> Option<Vec<u8>> {
         let [link, _, ..] = links else { return None };
         let number = locked(&self.table).numbers.entry(link.node).or_default().take_next();
         Some(number.encode(message))
@@ -146,16 +146,16 @@ impl Links {
         }
     }
 
-    pub fn second_addresses(&self) -> watch::Receiver<BTreeMap<NodeId, Option<SocketAddr>>> {
+    pub(crate) fn second_addresses(&self) -> watch::Receiver<BTreeMap<NodeId, Option<SocketAddr>>> {
         self.second_addresses.subscribe()
     }
 
-    pub fn dead_path(&self, node: NodeId) -> Option<Path> {
+    pub(crate) fn dead_path(&self, node: NodeId) -> Option<Path> {
         locked(&self.table).silence.get(&node)?.dead()
     }
 
     /// See [`super::Transport::forbid`].
-    pub fn forbid(&self, nodes: &[NodeId]) {
+    pub(crate) fn forbid(&self, nodes: &[NodeId]) {
         let mut table = locked(&self.table);
         for node in nodes {
             table.forbidden.insert(*node);
@@ -166,24 +166,24 @@ impl Links {
     }
 
     /// See [`super::Transport::allow`].
-    pub fn allow(&self, nodes: &[NodeId]) {
+    pub(crate) fn allow(&self, nodes: &[NodeId]) {
         locked(&self.table).forbidden.retain(|node| !nodes.contains(node));
     }
 
     /// The connection to write to for this node, or `None` if it is not connected.
-    pub fn to_node(&self, node: NodeId) -> Option<Link> {
+    pub(crate) fn to_node(&self, node: NodeId) -> Option<Link> {
         locked(&self.table).nodes.get(&node)?.iter().find(|link| link.is_open()).cloned()
     }
 
     /// One connection on each path for each host that uses this node's key, normally one. If two hosts do, each must get the
     /// node's messages, so that neither cuts off the other.
-    pub fn to_every_host(&self, node: NodeId) -> Vec<Link> {
+    pub(crate) fn to_every_host(&self, node: NodeId) -> Vec<Link> {
         locked(&self.table).nodes.get(&node).map_or_else(Vec::new, |links| one_per_path(links))
     }
 
     /// One connection on each path to the host with this address. If several nodes have used the address, the newest
     /// connection counts. What a node says about its address counts less than where its packets come from.
-    pub fn to_host(&self, addr: SocketAddr) -> Vec<Link> {
+    pub(crate) fn to_host(&self, addr: SocketAddr) -> Vec<Link> {
         let table = locked(&self.table);
         let is_at = |link: &Link| is_same_address(link.addr, addr);
         let found = (table.nodes.values().flatten())
@@ -196,7 +196,7 @@ impl Links {
     }
 
     /// All connected nodes and their first addresses. If two hosts use one key, that node is listed twice.
-    pub fn connected(&self) -> Vec<(NodeId, SocketAddr)> {
+    pub(crate) fn connected(&self) -> Vec<(NodeId, SocketAddr)> {
         let table = locked(&self.table);
         let links = table.nodes.values().flatten().filter(|link| link.is_open());
         let mut hosts: Vec<_> = links.map(|link| (link.node, link.host())).collect();
@@ -205,12 +205,12 @@ impl Links {
         hosts
     }
 
-    pub fn all(&self) -> Vec<Link> {
+    pub(crate) fn all(&self) -> Vec<Link> {
         locked(&self.table).nodes.values().flatten().cloned().collect()
     }
 
     /// Notifies at each change. Does not say what has changed.
-    pub fn changes(&self) -> watch::Receiver<()> {
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }
 }

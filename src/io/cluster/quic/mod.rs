@@ -48,11 +48,11 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout_at};
 
-pub use paths::Path;
-pub use tally::Counters;
+pub(crate) use paths::Path;
+pub(crate) use tally::Counters;
 
 /// Maximum size of a stream in bytes. The longest messages are those of gossip, with 65,507 bytes.
-pub const STREAM_MAX: usize = 70_000;
+pub(crate) const STREAM_MAX: usize = 70_000;
 /// Maximum number of addresses to dial: two for each of 256 nodes. Each needs a task; no cluster is this large.
 const MAX_PEERS: usize = 512;
 /// Time for the closing packets to leave this host. quinn itself would wait for three probe timeouts.
@@ -61,24 +61,24 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(20);
 /// Application close codes. They tell the other side why a connection was closed, and are part of the protocol.
 mod code {
     use quinn::{ConnectionError, VarInt};
-    pub const LEAVING: VarInt = VarInt::from_u32(0);
-    pub const NOT_A_MEMBER: VarInt = VarInt::from_u32(1);
-    pub const FORBIDDEN: VarInt = VarInt::from_u32(2);
-    pub const FULL: VarInt = VarInt::from_u32(3);
-    pub const SAME_KEY: VarInt = VarInt::from_u32(4);
-    pub const SUPERSEDED: VarInt = VarInt::from_u32(5);
-    pub const UNEXPECTED_NODE: VarInt = VarInt::from_u32(6);
-    pub const TOO_SLOW: VarInt = VarInt::from_u32(7);
-    pub const TOO_OLD: VarInt = VarInt::from_u32(9);
+    pub(crate) const LEAVING: VarInt = VarInt::from_u32(0);
+    pub(crate) const NOT_A_MEMBER: VarInt = VarInt::from_u32(1);
+    pub(crate) const FORBIDDEN: VarInt = VarInt::from_u32(2);
+    pub(crate) const FULL: VarInt = VarInt::from_u32(3);
+    pub(crate) const SAME_KEY: VarInt = VarInt::from_u32(4);
+    pub(crate) const SUPERSEDED: VarInt = VarInt::from_u32(5);
+    pub(crate) const UNEXPECTED_NODE: VarInt = VarInt::from_u32(6);
+    pub(crate) const TOO_SLOW: VarInt = VarInt::from_u32(7);
+    pub(crate) const TOO_OLD: VarInt = VarInt::from_u32(9);
 
     /// Returns true if the other side closed the connection because this node was removed from the cluster.
-    pub fn is_expulsion(error: &ConnectionError) -> bool {
+    pub(crate) fn is_expulsion(error: &ConnectionError) -> bool {
         matches!(error, ConnectionError::ApplicationClosed(close) if close.error_code == FORBIDDEN)
     }
 }
 
 /// Returns the member at the other end after a handshake, or `None` if the other end is not a member.
-pub type Identify = Arc<dyn Fn(&quinn::Connection) -> Option<Member> + Send + Sync>;
+pub(crate) type Identify = Arc<dyn Fn(&quinn::Connection) -> Option<Member> + Send + Sync>;
 
 /// The node at the other end of a connection, with its role in the cluster document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub struct Member {
 
 /// Receives the transport's events, in order for each connection. It must not block: its connection is not read
 /// meanwhile, and datagrams that do not fit into the receive buffer are lost.
-pub type Events = Arc<dyn Fn(Event) + Send + Sync>;
+pub(crate) type Events = Arc<dyn Fn(Event) + Send + Sync>;
 
 /// What [`Transport::start`] needs.
 pub struct Settings {
@@ -286,23 +286,23 @@ impl Transport {
     }
 
     /// Names the peers that are always dialed at once.
-    pub fn set_voters(&self, voters: &[NodeId]) {
+    pub(crate) fn set_voters(&self, voters: &[NodeId]) {
         self.0.turns.set_voters(voters);
     }
 
     /// Says what each removed node is sent when it connects. Only the first call counts.
-    pub fn set_notices(&self, notice_for: impl Fn(NodeId) -> Option<Bytes> + Send + Sync + 'static) {
+    pub(crate) fn set_notices(&self, notice_for: impl Fn(NodeId) -> Option<Bytes> + Send + Sync + 'static) {
         let _ = self.0.notice_for.set(Box::new(notice_for));
     }
 
     /// Closes all connections to these nodes. From now on, a node that connects again is only sent its
     /// [notice](Transport::set_notices), and is then disconnected.
-    pub fn forbid(&self, nodes: &[NodeId]) {
+    pub(crate) fn forbid(&self, nodes: &[NodeId]) {
         self.0.links.forbid(nodes);
     }
 
     /// Opens another connection to each peer, which is used from then on. This node has a new key.
-    pub fn dial_again(&self) {
+    pub(crate) fn dial_again(&self) {
         for peer in locked(&self.0.dialers).keys().copied() {
             let shared = self.0.clone();
             self.0.runtime.spawn(async move { dial::dial(&shared, peer).await });
@@ -310,7 +310,7 @@ impl Transport {
     }
 
     /// Closes the connections that these nodes have opened or accepted with a key that they have replaced since.
-    pub fn close_with_old_keys(&self, nodes: &[NodeId]) {
+    pub(crate) fn close_with_old_keys(&self, nodes: &[NodeId]) {
         for link in self.0.links.all().iter().filter(|link| nodes.contains(&link.node)) {
             if (self.0.identify)(&link.connection).is_none() {
                 link.connection.close(code::SUPERSEDED, b"this key was replaced");
@@ -319,12 +319,12 @@ impl Transport {
     }
 
     /// Ends [`Transport::forbid`] for nodes that are members again, because their removal was lost after a split.
-    pub fn allow(&self, nodes: &[NodeId]) {
+    pub(crate) fn allow(&self, nodes: &[NodeId]) {
         self.0.links.allow(nodes);
     }
 
     /// Sets what a node is sent that connects and is not known as a member. Its answers are reported as [`Event::Stranger`].
-    pub fn set_question(&self, question: Bytes) {
+    pub(crate) fn set_question(&self, question: Bytes) {
         *locked(&self.0.question) = question;
     }
 
@@ -360,7 +360,7 @@ impl Transport {
     /// Returns false if there is no connection, if too many messages are waiting, or if the message is longer than
     /// [`STREAM_MAX`].
     #[must_use]
-    pub fn stream(&self, to: SocketAddr, bytes: Vec<u8>) -> bool {
+    pub(crate) fn stream(&self, to: SocketAddr, bytes: Vec<u8>) -> bool {
         self.send_stream(&self.0.links.to_host(to), &bytes, queue::Sender::send)
     }
 
@@ -372,7 +372,7 @@ impl Transport {
 
     /// Like [`Transport::stream_to`], for a message that all VIPs may cause at once. Other messages are sent first.
     #[must_use]
-    pub fn stream_in_bulk(&self, node: NodeId, bytes: Vec<u8>) -> bool {
+    pub(crate) fn stream_in_bulk(&self, node: NodeId, bytes: Vec<u8>) -> bool {
         self.send_stream(&self.0.links.to_every_host(node), &bytes, queue::Sender::send_in_bulk)
     }
 
@@ -397,27 +397,27 @@ impl Transport {
 
     /// The highest level that this node and that one have in common, or `None` if it is not connected.
     #[must_use]
-    pub fn level(&self, node: NodeId) -> Option<Level> {
+    pub(crate) fn level(&self, node: NodeId) -> Option<Level> {
         self.0.links.to_node(node).map(|link| tls::level_of(&link.connection))
     }
 
     /// The members that run, but are refused because their level is below [`Level::OLDEST`].
     #[must_use]
-    pub fn too_old(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn too_old(&self) -> BTreeSet<NodeId> {
         self.0.too_old.nodes()
     }
 
     /// The second address that each node has named last. `None`: it has none. Only has nodes that have connected since
     /// the start.
     #[must_use]
-    pub fn second_addresses(&self) -> watch::Receiver<BTreeMap<NodeId, Option<SocketAddr>>> {
+    pub(crate) fn second_addresses(&self) -> watch::Receiver<BTreeMap<NodeId, Option<SocketAddr>>> {
         self.0.links.second_addresses()
     }
 
     /// The path on which this node's messages do not arrive, although they arrive on the other one. Only meaningful if
     /// both nodes have two addresses.
     #[must_use]
-    pub fn dead_path(&self, node: NodeId) -> Option<Path> {
+    pub(crate) fn dead_path(&self, node: NodeId) -> Option<Path> {
         self.0.links.dead_path(node)
     }
 
@@ -429,12 +429,12 @@ impl Transport {
 
     /// What was dropped or refused since the start.
     #[must_use]
-    pub fn counters(&self) -> Counters {
+    pub(crate) fn counters(&self) -> Counters {
         self.0.tally.read()
     }
 
     /// Closes all connections, after the peers have received all queued messages or after `timeout`.
-    pub async fn close(&self, timeout: Duration) {
+    pub(crate) async fn close(&self, timeout: Duration) {
         let shared = &self.0;
         let deadline = Instant::now() + timeout;
         shared.closing.store(true, Ordering::Relaxed);

@@ -45,7 +45,7 @@ pub(crate) struct Addresses {
 }
 
 impl Addresses {
-    pub fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         // Two addresses are always short enough.
         [vec![ADDRESSES], codec::encode(self, MAX_ADDRESSES_LEN).unwrap_or_default()].concat()
     }
@@ -62,7 +62,7 @@ pub(crate) struct Number {
 
 impl Number {
     /// The message with this number.
-    pub fn encode(self, message: &[u8]) -> Vec<u8> {
+    pub(crate) fn encode(self, message: &[u8]) -> Vec<u8> {
         [&[NUMBERED][..], &self.series.to_le_bytes(), &self.count.to_le_bytes(), message].concat()
     }
 }
@@ -79,7 +79,7 @@ pub(crate) enum Frame {
 
 impl Frame {
     /// A damaged frame counts as `Plain`, so the daemon reports it like any message that it cannot read.
-    pub fn of(bytes: &[u8]) -> Frame {
+    pub(crate) fn of(bytes: &[u8]) -> Frame {
         let number = |bytes: &[u8]| {
             let (series, rest) = bytes.split_first_chunk()?;
             Some(Number {
@@ -119,13 +119,13 @@ impl Default for Numbers {
 
 impl Numbers {
     /// The number of the next message to the node.
-    pub fn take_next(&mut self) -> Number {
+    pub(crate) fn take_next(&mut self) -> Number {
         self.sent.count += 1;
         self.sent
     }
 
     /// Notes a message of the node. Returns true if no copy of it has arrived before.
-    pub fn is_new(&mut self, number: Number) -> bool {
+    pub(crate) fn is_new(&mut self, number: Number) -> bool {
         if let Some(known) = self.received.iter_mut().find(|known| known.highest.series == number.series) {
             return known.insert(number.count);
         }
@@ -162,7 +162,7 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    pub fn arrived(&mut self, path: Path, now: Instant) {
+    pub(crate) fn arrived(&mut self, path: Path, now: Instant) {
         let (count, since) = match self.only {
             Some((last, count, since)) if last == path => (count.saturating_add(1), since),
             _ => (1, now),
@@ -172,7 +172,7 @@ impl Silence {
         self.dead = Path::BOTH.into_iter().find(|other| is_dead && *other != path);
     }
 
-    pub fn dead(&self) -> Option<Path> {
+    pub(crate) fn dead(&self) -> Option<Path> {
         self.dead
     }
 }

@@ -42,19 +42,19 @@ pub(super) fn new() -> (Sender, Receiver) {
 
 impl Sender {
     /// Returns false if there is no room.
-    pub fn send(&self, message: Vec<u8>) -> bool {
+    pub(crate) fn send(&self, message: Vec<u8>) -> bool {
         self.ordinary.try_send(Outgoing::Message(message)).is_ok()
     }
 
     /// Like [`Sender::send`], but ordinary messages go first: a lease may depend on them.
-    pub fn send_in_bulk(&self, message: Vec<u8>) -> bool {
+    pub(crate) fn send_in_bulk(&self, message: Vec<u8>) -> bool {
         let size = u32::try_from(message.len()).unwrap_or(u32::MAX);
         let Ok(room) = self.room.clone().try_acquire_many_owned(size) else { return false };
         self.bulk.try_send((Outgoing::Message(message), Some(room))).is_ok()
     }
 
     /// Returns once the peer has acknowledged all queued messages, or when the connection has ended.
-    pub async fn flush(&self) {
+    pub(crate) async fn flush(&self) {
         let (done, flushed) = oneshot::channel();
         if self.bulk.send((Outgoing::Flush(done), None)).await.is_ok() {
             let _ = flushed.await;
@@ -63,7 +63,7 @@ impl Sender {
 }
 
 impl Receiver {
-    pub async fn recv(&mut self) -> Option<Outgoing> {
+    pub(crate) async fn recv(&mut self) -> Option<Outgoing> {
         tokio::select! {
             biased;
             Some(next) = self.ordinary.recv() => Some(next),

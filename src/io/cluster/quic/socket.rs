@@ -20,7 +20,7 @@ pub(super) struct ClusterSocket {
 }
 
 impl ClusterSocket {
-    pub fn new(socket: UdpSocket, filter: Arc<Filter>) -> io::Result<ClusterSocket> {
+    pub(crate) fn new(socket: UdpSocket, filter: Arc<Filter>) -> io::Result<ClusterSocket> {
         let sender = socket.try_clone()?;
         Ok(ClusterSocket { socket: TokioRuntime.wrap_udp_socket(socket)?, sender, filter })
     }

@@ -14,7 +14,7 @@ pub(super) struct Count(AtomicU64);
 
 impl Count {
     /// Adds one and returns false, so that a function that reports success can end with `return count.add()`.
-    pub fn add(&self) -> bool {
+    pub(crate) fn add(&self) -> bool {
         self.0.fetch_add(1, Ordering::Relaxed);
         false
     }
@@ -24,14 +24,14 @@ macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         /// What was dropped or refused since the start.
         #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-        pub struct Counters { $($(#[$doc])* pub $name: u64,)* }
+        pub(crate) struct Counters { $($(#[$doc])* pub $name: u64,)* }
 
         /// The running counts of [`Counters`].
         #[derive(Debug, Default)]
         pub(super) struct Tally { $(pub $name: Count,)* }
 
         impl Tally {
-            pub fn read(&self) -> Counters {
+            pub(crate) fn read(&self) -> Counters {
                 Counters { $($name: self.$name.0.load(Ordering::Relaxed),)* }
             }
         }
@@ -81,7 +81,7 @@ pub(super) struct LogLimit(Mutex<Option<Instant>>);
 
 impl LogLimit {
     /// Returns true if a line may be logged now.
-    pub fn may_log(&self) -> bool {
+    pub(crate) fn may_log(&self) -> bool {
         let mut last = locked(&self.0);
         let due = last.is_none_or(|at| at.elapsed() >= LOG_INTERVAL);
         if due {

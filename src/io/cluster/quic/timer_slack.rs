@@ -43,7 +43,7 @@ struct Queue {
 
 impl SlackRuntime {
     /// Must be called inside a tokio runtime.
-    pub fn new(filter: Arc<Filter>) -> io::Result<SlackRuntime> {
+    pub(crate) fn new(filter: Arc<Filter>) -> io::Result<SlackRuntime> {
         let queue =
             Arc::new(Mutex::new(Queue { alarm: Alarm::new()?, armed_for: None, waiting: BTreeMap::new() }));
         let waits = queue.clone();

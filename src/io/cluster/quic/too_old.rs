@@ -30,12 +30,12 @@ struct Refused {
 }
 
 impl TooOld {
-    pub fn nodes(&self) -> BTreeSet<NodeId> {
+    pub(crate) fn nodes(&self) -> BTreeSet<NodeId> {
         locked(&self.0).keys().copied().collect()
     }
 
     /// Waits while the node is refused and keeps dialing.
-    pub async fn wait_until_quiet(&self, node: NodeId) {
+    pub(crate) async fn wait_until_quiet(&self, node: NodeId) {
         while let Some(last) = self.last_handshake(node)
             && last.elapsed() < QUIET
         {

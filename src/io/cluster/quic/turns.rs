@@ -19,16 +19,16 @@ pub(super) struct Turns {
 }
 
 impl Turns {
-    pub fn new() -> Turns {
+    pub(crate) fn new() -> Turns {
         Turns { places: Semaphore::new(MAX_AT_ONCE), voters: Mutex::default() }
     }
 
-    pub fn set_voters(&self, voters: &[NodeId]) {
+    pub(crate) fn set_voters(&self, voters: &[NodeId]) {
         *locked(&self.voters) = voters.to_vec();
     }
 
     /// Runs `dial` when it is the node's turn. Leases depend on voters, so these never wait, and neither does an unknown node.
-    pub async fn run<T>(&self, node: Option<NodeId>, dial: impl Future<Output = T>) -> T {
+    pub(crate) async fn run<T>(&self, node: Option<NodeId>, dial: impl Future<Output = T>) -> T {
         if node.is_none_or(|node| locked(&self.voters).contains(&node)) {
             return dial.await;
         }

@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// Where a node has found its address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundAddress {
+pub(crate) struct FoundAddress {
     interface: String,
     own: IpNet,
     /// The address before, which the configuration still has after a crash.
@@ -26,7 +26,7 @@ pub struct FoundAddress {
 impl FoundAddress {
     /// `networks`: the host's addresses with their interfaces. `None`: `listen` is not among them.
     #[must_use]
-    pub fn new(listen: IpAddr, networks: &[(String, IpNet)]) -> Option<FoundAddress> {
+    pub(crate) fn new(listen: IpAddr, networks: &[(String, IpNet)]) -> Option<FoundAddress> {
         let (interface, own) = networks.iter().find(|(_, net)| net.addr() == listen)?.clone();
         let others = networks.iter().filter(|(name, net)| *name == interface && *net != own);
         Some(FoundAddress {
@@ -40,7 +40,7 @@ impl FoundAddress {
 
     /// `None`: an operator has chosen `listen`.
     #[must_use]
-    pub fn load(dir: &Path, listen: IpAddr) -> Option<FoundAddress> {
+    pub(crate) fn load(dir: &Path, listen: IpAddr) -> Option<FoundAddress> {
         let found: FoundAddress = format::load(&dir.join(ADDRESS)).ok()??;
         [found.own.addr(), found.previous].contains(&listen).then_some(found)
     }
@@ -62,18 +62,18 @@ impl FoundAddress {
         FoundAddress { unwritten, ..self }
     }
 
-    pub fn store(&self, dir: &Path) -> Result<(), StateError> {
+    pub(crate) fn store(&self, dir: &Path) -> Result<(), StateError> {
         Ok(StateDir::lock(dir)?.replace(ADDRESS, &json(self))?)
     }
 
     #[must_use]
-    pub fn ip(&self) -> IpAddr {
+    pub(crate) fn ip(&self) -> IpAddr {
         self.own.addr()
     }
 
     /// The one of these addresses that has replaced `listen`.
     #[must_use]
-    pub fn successor(&self, listen: IpAddr, networks: &[(String, IpNet)]) -> Option<FoundAddress> {
+    pub(crate) fn successor(&self, listen: IpAddr, networks: &[(String, IpNet)]) -> Option<FoundAddress> {
         // Programs that move addresses add them without a subnet.
         let is_single = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
         let is_link_local = |ip: IpAddr| match ip {

@@ -25,7 +25,7 @@ pub struct Applied {
 impl Applied {
     /// The record after this file was applied.
     #[must_use]
-    pub fn after(&self, file: &str) -> Applied {
+    pub(crate) fn after(&self, file: &str) -> Applied {
         Applied {
             shared: Shared::extract(file),
             only_for_host: Shared::of_settings(file).map(|file| file.only_for_host()).unwrap_or_default(),
@@ -43,7 +43,7 @@ pub fn load(dir: &Path) -> Option<Applied> {
 
 /// Whether the last start was one of a release that does not keep this record.
 #[must_use]
-pub fn has_earlier_release_run(dir: &Path) -> bool {
+pub(crate) fn has_earlier_release_run(dir: &Path) -> bool {
     let last_start = read_private(&dir.join(GENERATION)).ok().flatten();
     last_start.is_some_and(|number| !number.starts_with(OWN_MARK.as_bytes()))
 }
@@ -55,6 +55,6 @@ pub fn store(dir: &Path, applied: &Applied) -> Result<(), StateError> {
 }
 
 /// Like [`store`], for a record that is out of date: if the write fails, none is left.
-pub fn renew(dir: &Path, applied: &Applied) -> Result<(), StateError> {
+pub(crate) fn renew(dir: &Path, applied: &Applied) -> Result<(), StateError> {
     store(dir, applied).inspect_err(|_| drop(StateDir::lock(dir).map(|state| state.remove(APPLIED))))
 }

@@ -100,7 +100,7 @@ struct OldName {
 
 impl Certificates {
     /// `None`: the file has no certificate, so a later release has written it.
-    pub fn load(dir: &Path) -> Result<Option<Certificates>, StateError> {
+    pub(crate) fn load(dir: &Path) -> Result<Option<Certificates>, StateError> {
         let path = dir.join(IDENTITY);
         let pem = read_private(&path)?.unwrap_or_default();
         let all: Vec<_> = CertificateDer::pem_slice_iter(&pem).collect();
@@ -131,7 +131,7 @@ impl Certificates {
     }
 
     /// The voter set. `None`: the node has joined, but has never run.
-    pub fn voters(&self, dir: &Path) -> Result<Option<VoterSet>, StateError> {
+    pub(crate) fn voters(&self, dir: &Path) -> Result<Option<VoterSet>, StateError> {
         let path = dir.join(VOTERS);
         let Some(SignedVoters { set, signature }) = format::load(&path)? else { return Ok(None) };
         let OldVoterSet { cluster, version, step, voters, confirm, witnesses, chosen, strict, removed } = set;
@@ -149,7 +149,7 @@ impl Certificates {
     }
 
     /// The cluster settings. Version 0: there are none.
-    pub fn settings(&self, dir: &Path) -> Result<Settings, StateError> {
+    pub(crate) fn settings(&self, dir: &Path) -> Result<Settings, StateError> {
         let path = dir.join(SETTINGS);
         let Some(SignedSettings { settings, signature }) = format::load(&path)? else {
             return Ok(Settings::default());
@@ -170,7 +170,7 @@ impl Certificates {
 
 impl Issuer {
     /// On other nodes than the one with the CA's key, the result is empty.
-    pub fn load(dir: &Path) -> Result<Issuer, StateError> {
+    pub(crate) fn load(dir: &Path) -> Result<Issuer, StateError> {
         let path = dir.join(ISSUER);
         let Some(OldIssuer { tokens, names }) = format::load(&path)? else { return Ok(Issuer::default()) };
         let tokens: Option<_> = tokens.into_iter().map(OldToken::convert).collect();

@@ -12,12 +12,12 @@ const FIELD_OF_LEVEL_3: &str = "is_overtaken";
 
 /// If an earlier release has run last, the result makes the first reading keep what that one had in force.
 #[must_use]
-pub fn load(dir: &Path) -> Copies {
+pub(crate) fn load(dir: &Path) -> Copies {
     earlier_release(dir).map(Copies::after).or_else(|| stored(dir)).unwrap_or_default()
 }
 
 /// Replaces the record, unless it is the same, or the node has left its cluster in the meantime.
-pub fn store(dir: &Path, copies: &Copies) -> Result<(), StateError> {
+pub(crate) fn store(dir: &Path, copies: &Copies) -> Result<(), StateError> {
     if stored(dir).as_ref() == Some(copies) {
         return Ok(());
     }

@@ -10,7 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Finished {
+pub(crate) struct Finished {
     config: PathBuf,
     /// What the host has run before, as a haclusterd.toml.
     before: String,
@@ -18,35 +18,35 @@ pub struct Finished {
 
 impl Finished {
     #[must_use]
-    pub fn new(config: PathBuf, before: String) -> Finished {
+    pub(crate) fn new(config: PathBuf, before: String) -> Finished {
         Finished { config, before }
     }
 
     #[must_use]
-    pub fn load(dir: &Path) -> Option<Finished> {
+    pub(crate) fn load(dir: &Path) -> Option<Finished> {
         format::load(&dir.join(FINISHED)).ok()?
     }
 
-    pub fn store(&self, dir: &Path) -> Result<(), StateError> {
+    pub(crate) fn store(&self, dir: &Path) -> Result<(), StateError> {
         Ok(StateDir::lock(dir)?.replace(FINISHED, &json(self))?)
     }
 
     /// The path of the haclusterd.toml.
     #[must_use]
-    pub fn config(&self) -> &Path {
+    pub(crate) fn config(&self) -> &Path {
         &self.config
     }
 
     /// The virtual routers that have become VIPs.
     #[must_use]
-    pub fn former_routers(&self) -> Vec<Vrrp> {
+    pub(crate) fn former_routers(&self) -> Vec<Vrrp> {
         let routers = Config::parse(&self.before, &self.config).map(|config| config.routers);
         routers.into_iter().flatten().filter(|router| router.part_of.is_some()).collect()
     }
 }
 
 /// Moves the member's files if it has finished. After a crash, the next call completes that.
-pub fn adopt(member_dir: &Path, state_dir: &Path) -> std::io::Result<()> {
+pub(crate) fn adopt(member_dir: &Path, state_dir: &Path) -> std::io::Result<()> {
     // A repeated command can store the file again after the move, where `haclusterd reset` does not find it.
     if exists(member_dir, FINISHED) && !(is_unused(member_dir) && is_unused(state_dir)) {
         let mut all = files(member_dir);

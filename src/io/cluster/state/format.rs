@@ -103,7 +103,7 @@ fn lost_field<'a>(stored: &'a Value, kept: &Value) -> Option<&'a str> {
 }
 
 /// Renames a file to `NAME.ENDING`, or to `NAME.ENDING.2` and so on if that exists. Returns the new path.
-pub fn set_aside(path: &Path, ending: &str) -> std::io::Result<PathBuf> {
+pub(crate) fn set_aside(path: &Path, ending: &str) -> std::io::Result<PathBuf> {
     let with = |suffix: String| {
         let mut name = path.as_os_str().to_owned();
         name.push(suffix);

@@ -35,7 +35,7 @@ pub(super) struct Record {
 
 /// What the next start must write.
 #[derive(Debug, Default)]
-pub struct Migration {
+pub(crate) struct Migration {
     /// The draft that replaces the cluster document. `None`: the present one stays.
     pub draft: Option<StoredCluster>,
     /// Why the join tokens cannot be migrated.
@@ -54,7 +54,7 @@ impl Migration {
     ///
     /// # Errors
     /// If the node has no cluster document yet, and an old file that it needs cannot be read.
-    pub fn find(dir: &Path) -> Result<Option<Migration>, StateError> {
+    pub(crate) fn find(dir: &Path) -> Result<Option<Migration>, StateError> {
         let has_document = exists(dir, CLUSTER);
         if has_document && !exists(dir, VOTERS) {
             return Ok(None);
@@ -95,7 +95,7 @@ impl Migration {
 
     /// What an operator must know about it.
     #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
+    pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.draft.is_some() {
             let mut text = "the state directory is from haclusterd 0.1.0: the start migrates it, and keeps the old files".to_owned();
@@ -124,7 +124,7 @@ impl Migration {
     }
 
     /// Writes the new files. If that is interrupted, the next start does it again.
-    pub fn apply(&self, dir: &Path) -> Result<(), StateError> {
+    pub(crate) fn apply(&self, dir: &Path) -> Result<(), StateError> {
         let state = StateDir::lock(dir)?;
         if !self.tokens.is_empty() {
             tokens::add(&state, &self.tokens)?;
@@ -187,12 +187,12 @@ fn draft(dir: &Path) -> Result<Option<Document>, StateError> {
 
 /// The nodes of the old cluster that no decided version of the cluster document has had yet, with their names or short IDs.
 #[must_use]
-pub fn load_awaited(dir: &Path) -> Vec<(NodeId, String)> {
+pub(crate) fn load_awaited(dir: &Path) -> Vec<(NodeId, String)> {
     Record::load(dir).unwrap_or_default().awaited
 }
 
 /// Stores what [`load_awaited`] returns.
-pub fn store_awaited(dir: &Path, awaited: Vec<(NodeId, String)>) -> Result<(), StateError> {
+pub(crate) fn store_awaited(dir: &Path, awaited: Vec<(NodeId, String)>) -> Result<(), StateError> {
     let state = StateDir::lock(dir)?;
     let Some(record) = Record::load(dir) else { return Ok(()) };
     side_files::replace(&state, RECORD, &format::json(&Record { awaited, ..record }))

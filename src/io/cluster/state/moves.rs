@@ -21,7 +21,7 @@ pub(super) struct Stored {
 }
 
 /// `wall`: seconds since 1970.
-pub fn store(dir: &Path, moves: &[StoredMove], wall: i64) -> Result<(), StateError> {
+pub(crate) fn store(dir: &Path, moves: &[StoredMove], wall: i64) -> Result<(), StateError> {
     let state = StateDir::lock(dir)?;
     // The end of a move must also last on a full disk.
     if moves.is_empty() {
@@ -39,7 +39,7 @@ pub fn store(dir: &Path, moves: &[StoredMove], wall: i64) -> Result<(), StateErr
 
 /// Returns the moves with the times that are left now. A clock that has gone back cannot make them longer.
 #[must_use]
-pub fn load(dir: &Path, wall: i64) -> Vec<StoredMove> {
+pub(crate) fn load(dir: &Path, wall: i64) -> Vec<StoredMove> {
     let stored: Vec<Stored> = format::load(&dir.join(MOVES)).ok().flatten().unwrap_or_default();
     let resume = |Stored { vip, to, unaware, overruled, for_s, unix_s }| {
         let passed = wall.saturating_sub(unix_s).max(0).unsigned_abs();

@@ -5,12 +5,12 @@ use crate::io::cluster::identity::store::{StateDir, read_private};
 use std::path::{Path, PathBuf};
 
 #[must_use]
-pub fn directory(state_dir: &Path) -> PathBuf {
+pub(crate) fn directory(state_dir: &Path) -> PathBuf {
     state_dir.join("rejoined")
 }
 
 /// Replaces the key and the cluster document if the node has joined again. After a crash, the next call completes that.
-pub fn adopt(state_dir: &Path) -> Result<(), StateError> {
+pub(crate) fn adopt(state_dir: &Path) -> Result<(), StateError> {
     let new = directory(state_dir);
     if !exists(&new, IDENTITY) {
         return Ok(());

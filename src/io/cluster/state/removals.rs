@@ -11,7 +11,7 @@ use std::path::Path;
 
 /// A version of the cluster document, and the nodes that it has removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removal {
+pub(crate) struct Removal {
     pub nodes: Vec<NodeId>,
     pub stamp: Stamp,
     /// The message with that version, in Base64.
@@ -20,31 +20,31 @@ pub struct Removal {
 
 impl Removal {
     #[must_use]
-    pub fn new(nodes: Vec<NodeId>, stamp: Stamp, message: &[u8]) -> Removal {
+    pub(crate) fn new(nodes: Vec<NodeId>, stamp: Stamp, message: &[u8]) -> Removal {
         Removal { nodes, stamp, message: BASE64.encode(message) }
     }
 
     /// `None`: the file was damaged.
     #[must_use]
-    pub fn message(&self) -> Option<Bytes> {
+    pub(crate) fn message(&self) -> Option<Bytes> {
         BASE64.decode(self.message.as_bytes()).ok().map(Bytes::from)
     }
 
     /// The length of the message in the file, in bytes.
     #[must_use]
-    pub fn size(&self) -> usize {
+    pub(crate) fn size(&self) -> usize {
         self.message.len()
     }
 }
 
 /// Returns an empty list if the file is missing or damaged.
 #[must_use]
-pub fn load(dir: &Path) -> Vec<Removal> {
+pub(crate) fn load(dir: &Path) -> Vec<Removal> {
     format::load(&dir.join(REMOVALS)).ok().flatten().unwrap_or_default()
 }
 
 /// Stores what [`load`] returns, if that has changed.
-pub fn store(dir: &Path, removals: &[Removal]) -> Result<(), StateError> {
+pub(crate) fn store(dir: &Path, removals: &[Removal]) -> Result<(), StateError> {
     if load(dir) == removals {
         return Ok(());
     }

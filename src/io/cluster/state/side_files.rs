@@ -23,7 +23,7 @@ const MAX_COPIES: u64 = 3;
 
 /// A file that cannot be read.
 #[derive(Debug)]
-pub struct Unreadable {
+pub(crate) struct Unreadable {
     name: &'static str,
     error: StateError,
     /// What the node does without the file.
@@ -76,7 +76,7 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
 ///
 /// # Errors
 /// If a file belongs to a later release.
-pub fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
+pub(crate) fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
     let settings = migration::settings_file(dir);
     let names =
         [settings, APPLIED, HISTORY, PEERS, HOOKS, TOKENS, GENERATION, TERM, LEASE, MOVES, migration::RECORD];
@@ -100,7 +100,7 @@ pub fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
 impl Unreadable {
     /// Renames the file, and returns the report for operators. `lease` stays until the voter has waited, so that a restart
     /// does not end the wait.
-    pub fn set_aside(&self, dir: &Path) -> String {
+    pub(crate) fn set_aside(&self, dir: &Path) -> String {
         if self.name == LEASE {
             return self.to_string();
         }
@@ -118,7 +118,7 @@ impl Unreadable {
 
 /// Renames a file that cannot be read to `NAME.unreadable`, `NAME.unreadable.2` and so on. Returns the new path. The first copies stay,
 /// because they have the most of the lost content. The newest one replaces the last.
-pub fn keep_unreadable(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn keep_unreadable(path: &Path) -> io::Result<PathBuf> {
     let mut last = path.as_os_str().to_owned();
     last.push(format!(".{UNREADABLE}.{MAX_COPIES}"));
     let _ = fs::remove_file(last);
@@ -126,7 +126,7 @@ pub fn keep_unreadable(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Deletes the copies beyond the limit of [`keep_unreadable`]. Earlier releases have filled disks with them.
-pub fn remove_surplus_copies(dir: &Path) {
+pub(crate) fn remove_surplus_copies(dir: &Path) {
     let infix = format!(".{UNREADABLE}.");
     for file in fs::read_dir(dir).into_iter().flatten().flatten() {
         let name = file.file_name();

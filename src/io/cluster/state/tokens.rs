@@ -8,12 +8,12 @@ use std::path::Path;
 
 /// The tokens that wait.
 #[must_use]
-pub fn load(dir: &Path) -> Vec<TokenRecord> {
+pub(crate) fn load(dir: &Path) -> Vec<TokenRecord> {
     format::load(&dir.join(TOKENS)).ok().flatten().unwrap_or_default()
 }
 
 /// Lets these tokens wait too. If a token waits twice, a use or a revocation in either one counts.
-pub fn add(state: &StateDir, new: &[TokenRecord]) -> Result<(), StateError> {
+pub(crate) fn add(state: &StateDir, new: &[TokenRecord]) -> Result<(), StateError> {
     let mut waiting = load(state.dir());
     waiting.retain(|token| !new.contains(token));
     waiting.extend_from_slice(new);
@@ -21,7 +21,7 @@ pub fn add(state: &StateDir, new: &[TokenRecord]) -> Result<(), StateError> {
 }
 
 /// Removes tokens that the cluster document has now.
-pub fn remove(dir: &Path, done: &[TokenRecord]) -> Result<(), StateError> {
+pub(crate) fn remove(dir: &Path, done: &[TokenRecord]) -> Result<(), StateError> {
     let state = StateDir::lock(dir)?;
     let mut waiting = load(dir);
     if waiting.is_empty() {

@@ -47,7 +47,7 @@ const IPV6_HEADER: [u8; 40] = {
     header
 };
 
-pub struct Ip;
+pub(crate) struct Ip;
 
 impl Tables for Ip {
     fn families(&self) -> &'static [TableFamily] {

@@ -10,7 +10,7 @@
 mod ip;
 mod netdev;
 
-pub use netdev::accepts_missing_interfaces;
+pub(crate) use netdev::accepts_missing_interfaces;
 
 use super::socket::Socket;
 use super::table::Family;
@@ -47,7 +47,7 @@ impl Layout {
 }
 
 /// Everything in which the tables of the layouts differ. Methods with a batch change its present table.
-pub trait Tables {
+pub(crate) trait Tables {
     /// The families in which the fence has a table.
     fn families(&self) -> &'static [TableFamily];
     /// The families of the tables that see IP packets.
@@ -84,7 +84,7 @@ pub trait Tables {
 
 /// The fence's layout, and the optional features that the kernel has in this layout.
 #[derive(Debug, Clone, Copy)]
-pub struct Features {
+pub(crate) struct Features {
     pub layout: Layout,
     /// Check whether an address belongs to this host.
     pub match_local: bool,
@@ -94,7 +94,7 @@ pub struct Features {
 
 /// What the rules must know about this host.
 #[derive(Debug, Default)]
-pub struct Host {
+pub(crate) struct Host {
     /// The ports that pass without an entry, because this host is their real server.
     pub balanced: Ports,
     /// The MAC addresses of its interfaces. Empty: they are not known yet.
@@ -106,12 +106,12 @@ pub struct Host {
 ///
 /// # Errors
 /// If there can be no fence.
-pub fn first(socket: &mut Socket) -> Result<Features, FenceError> {
+pub(crate) fn first(socket: &mut Socket) -> Result<Features, FenceError> {
     trial::test_layout(socket, Layout::Netdev).or_else(|_| trial::test_layout(socket, Layout::Ip))
 }
 
 /// Tests the layout to which the fence changes after its start. `first`: the result of [`first`].
-pub fn best(socket: &mut Socket, first: Features) -> Features {
+pub(crate) fn best(socket: &mut Socket, first: Features) -> Features {
     if !first.layout.loads_at_boot()
         && let Ok(features) = trial::test_layout(socket, Layout::Ip)
         && features.match_local
@@ -126,7 +126,7 @@ pub fn best(socket: &mut Socket, first: Features) -> Features {
 ///
 /// [`Layout::Ip`] keeps a saved ruleset loadable. But the kernel treats its packets as sent by this host, so they are
 /// routed, and a firewall could drop them.
-pub fn for_forwarding(are_neighbors: bool) -> (Layout, Option<Layout>) {
+pub(crate) fn for_forwarding(are_neighbors: bool) -> (Layout, Option<Layout>) {
     if accepts_missing_interfaces() || !are_neighbors || [true, false].into_iter().any(others::filters_output)
     {
         (Layout::Netdev, None)

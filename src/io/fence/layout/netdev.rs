@@ -22,7 +22,7 @@ const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 /// The ethertype of renewal frames: IEEE's first one for local experiments. No other program expects such frames.
 const ETHERTYPE: u16 = 0x88b5;
 
-pub struct Netdev;
+pub(crate) struct Netdev;
 
 impl Tables for Netdev {
     fn families(&self) -> &'static [TableFamily] {
@@ -118,7 +118,7 @@ fn require_own_packet(list: &mut Bytes, family: Family) {
 /// Whether a saved ruleset loads even if it names an interface that does not exist, as since Linux 6.16. False if this
 /// process may not find that out. The first call can take some tens of milliseconds.
 #[must_use]
-pub fn accepts_missing_interfaces() -> bool {
+pub(crate) fn accepts_missing_interfaces() -> bool {
     static ACCEPTS: LazyLock<bool> = LazyLock::new(|| {
         if crate::test_build::has_old_nftables() {
             return false;

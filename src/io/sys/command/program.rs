@@ -105,7 +105,7 @@ fn look_up(name: &str) -> Option<PathBuf> {
 }
 
 /// Whether a path is an executable file.
-pub fn is_program(file: &Path) -> bool {
+pub(crate) fn is_program(file: &Path) -> bool {
     file.metadata().is_ok_and(|data| data.is_file() && data.permissions().mode() & 0o111 != 0)
 }
 

@@ -26,7 +26,7 @@ const MESSAGE_INTERVAL: Duration = Duration::from_micros(50);
 
 /// The state of a balanced connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     /// The client has not completed the handshake.
     Opening,
     /// Also for UDP, and for the entries with client port 0, which keep a client with its server.
@@ -36,12 +36,12 @@ pub enum State {
 
 /// Whether the kernel has IPVS, and its module is loaded.
 #[must_use]
-pub fn is_available() -> bool {
+pub(crate) fn is_available() -> bool {
     std::fs::exists(PATH).unwrap_or(false)
 }
 
 /// Passes the connections of all services to `found`. Returns false if there are too many for this time.
-pub fn list(limit: Duration, mut found: impl FnMut(Connection, State)) -> bool {
+pub(crate) fn list(limit: Duration, mut found: impl FnMut(Connection, State)) -> bool {
     let Ok(file) = File::open(PATH) else { return true };
     let end = Instant::now() + limit;
     for line in BufReader::new(file).lines().map_while(Result::ok) {
@@ -57,7 +57,7 @@ pub fn list(limit: Duration, mut found: impl FnMut(Connection, State)) -> bool {
 
 /// Adds connections to IPVS. The sync daemon runs until this is dropped.
 #[derive(Debug)]
-pub struct Importer {
+pub(crate) struct Importer {
     ipvs: Ipvs,
     socket: UdpSocket,
     services: BTreeMap<Target, Scheduling>,
@@ -67,7 +67,7 @@ pub struct Importer {
 
 impl Importer {
     /// `None`: the sync daemon already runs on a network, so the kernel gets the connections from there.
-    pub fn start() -> io::Result<Option<Importer>> {
+    pub(crate) fn start() -> io::Result<Option<Importer>> {
         let mut ipvs = Ipvs::open()?;
         if ipvs.sync_daemon(SyncDaemon::Receiver)?.is_some_and(|(interface, _)| interface != SYNC_INTERFACE) {
             return Ok(None);
@@ -80,7 +80,7 @@ impl Importer {
     }
 
     /// Stops the sync daemon of an importer, also of one in an earlier daemon process. All users of this host can send to it.
-    pub fn stop(ipvs: &mut Ipvs) -> io::Result<()> {
+    pub(crate) fn stop(ipvs: &mut Ipvs) -> io::Result<()> {
         match ipvs.sync_daemon(SyncDaemon::Receiver)? {
             Some((interface, _)) if interface == SYNC_INTERFACE => {
                 ipvs.set_sync_daemon(SyncDaemon::Receiver, None)
@@ -90,7 +90,7 @@ impl Importer {
     }
 
     /// Adds those connections whose service and real server this host has. So no node can direct packets to other hosts.
-    pub fn add(&mut self, connections: &[Connection]) -> io::Result<()> {
+    pub(crate) fn add(&mut self, connections: &[Connection]) -> io::Result<()> {
         const VERSION: u8 = 1;
         let entries: Vec<Vec<u8>> =
             connections.iter().filter_map(|connection| self.encode(connection)).collect();

@@ -33,7 +33,7 @@ impl GatewayInquiries {
     ///
     /// `is_down`: the check has failed without an excuse. It then needs `rise` shared silences, before the
     /// host that has just begun to ask is ready for the VIP. So its inquiries end as soon as another host asks.
-    pub async fn ask(
+    pub(crate) async fn ask(
         &mut self,
         ifindex: u32,
         mac: MacAddr,

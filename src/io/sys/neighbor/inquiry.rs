@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 /// Whether a host answers for this address within `max_wait`, when it is asked by ARP or neighbor solicitation. Uses
 /// sockets of its own. `from`: the address that asks. Without one, this is a probe, and a host that is just testing whether
 /// it may use the address gives it up.
-pub async fn answers(
+pub(crate) async fn answers(
     ifindex: u32,
     mac: MacAddr,
     from: Option<IpAddr>,
@@ -80,7 +80,7 @@ impl Ears for Heard {
 }
 
 impl Inquiry {
-    pub async fn open(
+    pub(crate) async fn open(
         ifindex: u32,
         mac: MacAddr,
         from: Option<IpAddr>,
@@ -102,7 +102,7 @@ impl Inquiry {
 
     /// Takes over what an earlier inquiry has heard of other hosts. Their questions only count within `max_age`,
     /// and not with [`Mark::SLOW`].
-    pub fn follow(&self, earlier: &Inquiry, max_age: Duration) {
+    pub(crate) fn follow(&self, earlier: &Inquiry, max_age: Duration) {
         let recent = earlier.other_question_at().filter(|at| at.elapsed() < max_age);
         self.heard.other_question_at.send_modify(|at| *at = recent.max(*at));
 
@@ -111,7 +111,7 @@ impl Inquiry {
     }
 
     /// Asks the host `mac`, or else all.
-    pub fn send(&self, mac: Option<MacAddr>) -> Result<(), NeighborError> {
+    pub(crate) fn send(&self, mac: Option<MacAddr>) -> Result<(), NeighborError> {
         match (self.heard.from, mac) {
             (Some(from), _) => _ = self.neighbor.ask(&[self.question(from, mac)]),
             (None, Some(mac)) => self.neighbor.probe_host(self.addr, mac)?,
@@ -122,7 +122,7 @@ impl Inquiry {
 
     /// Asks the host `mac`, or else all, once from each source. Only fails if the interface is down, because a filter may
     /// refuse one of the sources.
-    pub fn send_from(
+    pub(crate) fn send_from(
         &self,
         sources: &[IpAddr],
         mac: Option<MacAddr>,
@@ -138,7 +138,7 @@ impl Inquiry {
     }
 
     /// Cards and switches keep an IPv6 question from hosts that are not in its target's group. This copy reaches their checks.
-    pub fn repeat_for_all_nodes(&self, sources: &[IpAddr]) {
+    pub(crate) fn repeat_for_all_nodes(&self, sources: &[IpAddr]) {
         for from in sources {
             if let (IpAddr::V6(from), IpAddr::V6(to)) = (*from, self.addr) {
                 broadcasts::note(self.neighbor.ifindex, self.addr);
@@ -148,7 +148,7 @@ impl Inquiry {
         }
     }
 
-    pub fn probe_with_mark(&self, mark: Mark) -> Result<(), NeighborError> {
+    pub(crate) fn probe_with_mark(&self, mark: Mark) -> Result<(), NeighborError> {
         self.neighbor.send_probe(self.addr, mark)
     }
 
@@ -157,36 +157,36 @@ impl Inquiry {
     }
 
     /// Returns true if an answer arrives in time.
-    pub async fn await_answer(&self, until: Instant) -> bool {
+    pub(crate) async fn await_answer(&self, until: Instant) -> bool {
         timeout_at(until, self.heard.answer.notified()).await.is_ok()
     }
 
     /// Waits until another host reports that the address answers again.
-    pub async fn await_other_recovery(&self) {
+    pub(crate) async fn await_other_recovery(&self) {
         self.heard.other_recovery.notified().await;
     }
 
     /// When another host has last asked for the address with [`Mark::UNANSWERED`], or with a probe without a mark.
-    pub fn other_question_at(&self) -> Option<Instant> {
+    pub(crate) fn other_question_at(&self) -> Option<Instant> {
         *self.heard.other_question_at.borrow()
     }
 
     /// Waits until there is such a question.
-    pub async fn await_other_question(&self) {
+    pub(crate) async fn await_other_question(&self) {
         _ = self.heard.other_question_at.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Whether another host has asked with [`Mark::SLOW`].
-    pub fn has_slow_question(&self) -> bool {
+    pub(crate) fn has_slow_question(&self) -> bool {
         self.heard.has_slow_question.load(Ordering::Relaxed)
     }
 
     /// When another host has last sent a probe without a mark.
-    pub fn unmarked_probe_at(&self) -> Option<Instant> {
+    pub(crate) fn unmarked_probe_at(&self) -> Option<Instant> {
         *locked(&self.heard.unmarked_probe_at)
     }
 
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         self.neighbor.close().await;
     }
 }

@@ -40,27 +40,27 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    pub const NONE: Mark = Mark { padding: &[], target_mac: MacAddr::ZERO, flow_label: 0 };
+    pub(crate) const NONE: Mark = Mark { padding: &[], target_mac: MacAddr::ZERO, flow_label: 0 };
     /// An [`Asker::UnansweredCheck`] sends this.
-    pub const UNANSWERED: Mark =
+    pub(crate) const UNANSWERED: Mark =
         Mark { padding: b"haclusterd", target_mac: MacAddr(*b"\x02hacld"), flow_label: 0x4_ac1d };
     /// An [`Asker::WaitingCheck`] sends this.
-    pub const SLOW: Mark =
+    pub(crate) const SLOW: Mark =
         Mark { padding: b"hacl-slow", target_mac: MacAddr(*b"\x02hacls"), flow_label: 0x4_ac1e };
     /// An [`Asker::RecoveringCheck`] sends this, but only for IPv6.
-    pub const RECOVERING: Mark =
+    pub(crate) const RECOVERING: Mark =
         Mark { padding: b"hacl-back", target_mac: MacAddr(*b"\x02haclb"), flow_label: 0x4_ac1f };
 
     /// Leaves ARP's fields alone, so even a strict router answers.
-    pub fn light(self) -> Mark {
+    pub(crate) fn light(self) -> Mark {
         Mark { target_mac: MacAddr::ZERO, ..self }
     }
 
-    pub fn arp_frame(self, request: arp::Repr) -> Vec<u8> {
+    pub(crate) fn arp_frame(self, request: arp::Repr) -> Vec<u8> {
         [&arp::Repr { target_mac: self.target_mac, ..request }.emit(), self.padding].concat()
     }
 
-    pub fn ndp_frame(self, question: ndp::Repr) -> Vec<u8> {
+    pub(crate) fn ndp_frame(self, question: ndp::Repr) -> Vec<u8> {
         ndp::Repr { class_and_flow: self.flow_label, ..question }.emit()
     }
 

@@ -13,7 +13,7 @@ const STACK_SIZE: usize = 64 * 1024;
 pub(super) struct PacketSocket(Option<AsyncFd<Socket>>);
 
 impl PacketSocket {
-    pub fn new(socket: AsyncFd<Socket>) -> PacketSocket {
+    pub(crate) fn new(socket: AsyncFd<Socket>) -> PacketSocket {
         PacketSocket(Some(socket))
     }
 }

@@ -49,7 +49,7 @@ struct Host {
 
 impl Proxies {
     /// Begins to test hosts. `own`: an address of this interface with its subnet.
-    pub fn enable(&mut self, own: Option<Ipv4Net>, watched: &BTreeSet<IpAddr>) {
+    pub(crate) fn enable(&mut self, own: Option<Ipv4Net>, watched: &BTreeSet<IpAddr>) {
         self.is_enabled = true;
         let Some(net) = own else { return };
         let own = IpAddr::V4(net.addr());
@@ -60,12 +60,12 @@ impl Proxies {
     }
 
     /// Whether the host is a proxy for the family of this address.
-    pub fn contains(&self, mac: MacAddr, addr: IpAddr) -> bool {
+    pub(crate) fn contains(&self, mac: MacAddr, addr: IpAddr) -> bool {
         self.position(mac, addr).is_some_and(|at| self.hosts[at].is_proxy)
     }
 
     /// Notes an answer for a watched address. Returns the addresses for which the host must be probed now.
-    pub fn claimed(&mut self, mac: MacAddr, addr: IpAddr, now: Instant) -> Vec<IpAddr> {
+    pub(crate) fn claimed(&mut self, mac: MacAddr, addr: IpAddr, now: Instant) -> Vec<IpAddr> {
         if !self.is_enabled {
             return Vec::new();
         }
@@ -88,7 +88,7 @@ impl Proxies {
     }
 
     /// Notes an answer for any other address. If it reveals a proxy, returns the watched addresses that it has claimed.
-    pub fn answered(&mut self, mac: MacAddr, addr: IpAddr) -> BTreeSet<IpAddr> {
+    pub(crate) fn answered(&mut self, mac: MacAddr, addr: IpAddr) -> BTreeSet<IpAddr> {
         let Some(at) = self.position(mac, addr) else { return BTreeSet::new() };
         let host = &mut self.hosts[at];
         if let Some(which) = self.pair.iter().flatten().position(|one| *one == addr) {

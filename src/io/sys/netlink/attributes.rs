@@ -6,16 +6,16 @@ const NLA_TYPE_MASK: u16 = 0x3fff;
 
 /// Builds attributes or messages, one after the other.
 #[derive(Debug, Default)]
-pub struct Bytes(pub Vec<u8>);
+pub(crate) struct Bytes(pub Vec<u8>);
 
 impl Bytes {
     /// Adds an attribute with these bytes.
-    pub fn bytes(&mut self, kind: u16, value: &[u8]) -> &mut Bytes {
+    pub(crate) fn bytes(&mut self, kind: u16, value: &[u8]) -> &mut Bytes {
         self.attribute(kind, |inner| inner.0.extend_from_slice(value))
     }
 
     /// Adds an attribute with a text that ends with a zero byte.
-    pub fn text(&mut self, kind: u16, value: &str) -> &mut Bytes {
+    pub(crate) fn text(&mut self, kind: u16, value: &str) -> &mut Bytes {
         self.attribute(kind, |inner| {
             inner.0.extend_from_slice(value.as_bytes());
             inner.0.push(0);
@@ -23,17 +23,17 @@ impl Bytes {
     }
 
     /// Adds an attribute with a 32-bit number in network byte order.
-    pub fn number(&mut self, kind: u16, value: u32) -> &mut Bytes {
+    pub(crate) fn number(&mut self, kind: u16, value: u32) -> &mut Bytes {
         self.bytes(kind, &value.to_be_bytes())
     }
 
     /// Adds an attribute with a 64-bit number in network byte order.
-    pub fn long(&mut self, kind: u16, value: u64) -> &mut Bytes {
+    pub(crate) fn long(&mut self, kind: u16, value: u64) -> &mut Bytes {
         self.bytes(kind, &value.to_be_bytes())
     }
 
     /// Adds an attribute that consists of the attributes that `fill` adds.
-    pub fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Bytes)) -> &mut Bytes {
+    pub(crate) fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Bytes)) -> &mut Bytes {
         self.attribute(kind | NLA_F_NESTED, fill)
     }
 
@@ -50,7 +50,7 @@ impl Bytes {
     }
 
     /// Overwrites bytes.
-    pub fn put(&mut self, at: usize, value: &[u8]) {
+    pub(crate) fn put(&mut self, at: usize, value: &[u8]) {
         self.0[at..at + value.len()].copy_from_slice(value);
     }
 }
@@ -62,7 +62,7 @@ impl AsRef<[u8]> for Bytes {
 }
 
 /// Kind and value of each attribute of a message or of a nested attribute.
-pub fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub(crate) fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
         let len = usize::from(u16::from_ne_bytes(octets(rest, 0)?));
@@ -74,14 +74,14 @@ pub fn attributes(bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
 }
 
 /// The value of the first attribute of this kind.
-pub fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
+pub(crate) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
 
-pub fn text(value: &[u8]) -> Option<&str> {
+pub(crate) fn text(value: &[u8]) -> Option<&str> {
     std::str::from_utf8(value.strip_suffix(&[0]).unwrap_or(value)).ok()
 }
 
-pub fn octets<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+pub(crate) fn octets<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
     bytes.get(at..at + N)?.try_into().ok()
 }

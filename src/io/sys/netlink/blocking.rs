@@ -10,9 +10,11 @@
 
 use super::ANSWER_TIMEOUT;
 use super::attributes::{Bytes, attribute, octets, text};
-pub use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
+pub(crate) use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
 use netlink_packet_core::{NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
-pub use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_SOCK_DIAG};
+pub(crate) use netlink_sys::protocols::{
+    NETLINK_GENERIC, NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_SOCK_DIAG,
+};
 use netlink_sys::{Socket, SocketAddr};
 use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, retry_on_intr};
@@ -23,7 +25,7 @@ use std::ops::ControlFlow;
 use std::os::fd::{AsFd, BorrowedFd};
 
 /// Size of a receive buffer in bytes. The kernel's datagrams have at most 32 KiB.
-pub const RECEIVE_BUFFER_SIZE: usize = 64 * 1024;
+pub(crate) const RECEIVE_BUFFER_SIZE: usize = 64 * 1024;
 /// Length of a header in bytes, and the positions of its fields.
 const HEADER_LENGTH: usize = 16;
 const KIND_OFFSET: usize = 4;
@@ -34,7 +36,7 @@ const NLMSGERR_ATTR_MSG: u16 = 1;
 
 /// Requests that are sent with one system call.
 #[derive(Debug, Default)]
-pub struct Requests {
+pub(crate) struct Requests {
     bytes: Bytes,
     /// Where each request begins.
     starts: Vec<usize>,
@@ -42,7 +44,7 @@ pub struct Requests {
 
 impl Requests {
     /// Adds a request with the content that `fill` appends.
-    pub fn add(&mut self, kind: u16, flags: u16, fill: impl FnOnce(&mut Bytes)) {
+    pub(crate) fn add(&mut self, kind: u16, flags: u16, fill: impl FnOnce(&mut Bytes)) {
         let start = self.bytes.0.len();
         self.starts.push(start);
         self.bytes.0.extend([0; HEADER_LENGTH]);
@@ -54,14 +56,14 @@ impl Requests {
     }
 
     /// Makes the kernel answer the last request also if it succeeds.
-    pub fn acknowledge_last(&mut self) {
+    pub(crate) fn acknowledge_last(&mut self) {
         let Some(at) = self.starts.last().map(|start| start + FLAGS_OFFSET) else { return };
         let flags = u16::from_ne_bytes([self.bytes.0[at], self.bytes.0[at + 1]]) | NLM_F_ACK;
         self.bytes.put(at, &flags.to_ne_bytes());
     }
 
     /// Returns the bytes to send, with sequence numbers from `first` on.
-    pub fn numbered(mut self, first: u32) -> Vec<u8> {
+    pub(crate) fn numbered(mut self, first: u32) -> Vec<u8> {
         for (at, start) in (0..).zip(self.starts) {
             self.bytes.put(start + SEQUENCE_OFFSET, &first.wrapping_add(at).to_ne_bytes());
         }
@@ -70,7 +72,7 @@ impl Requests {
 }
 
 #[derive(Debug)]
-pub struct BlockingSocket {
+pub(crate) struct BlockingSocket {
     socket: Socket,
     /// The first sequence number of the requests that were sent last, and the number of those requests.
     first: u32,
@@ -80,7 +82,7 @@ pub struct BlockingSocket {
 
 impl BlockingSocket {
     /// `protocol`: one of [`netlink_sys::protocols`].
-    pub fn open(protocol: isize) -> io::Result<BlockingSocket> {
+    pub(crate) fn open(protocol: isize) -> io::Result<BlockingSocket> {
         let socket = Socket::new(protocol)?;
         // Only receive messages from the kernel.
         socket.connect(&SocketAddr::new(0, 0))?;
@@ -90,7 +92,7 @@ impl BlockingSocket {
         Ok(BlockingSocket { socket, first: 1, count: 0, buffer: Vec::with_capacity(RECEIVE_BUFFER_SIZE) })
     }
 
-    pub fn send(&mut self, requests: Requests) -> Result<(), Errno> {
+    pub(crate) fn send(&mut self, requests: Requests) -> Result<(), Errno> {
         self.first = self.first.wrapping_add(self.count);
         self.count = u32::try_from(requests.starts.len()).map_err(|_| Errno::MSGSIZE)?;
         let bytes = requests.numbered(self.first);
@@ -102,7 +104,7 @@ impl BlockingSocket {
     ///
     /// # Errors
     /// [`Errno::AGAIN`]: no reply has arrived for [`ANSWER_TIMEOUT`].
-    pub fn receive<T>(
+    pub(crate) fn receive<T>(
         &mut self,
         mut handle: impl FnMut(usize, Reply<'_>) -> ControlFlow<T>,
     ) -> Result<T, Errno> {
@@ -123,7 +125,7 @@ impl BlockingSocket {
 
     /// Sends one request with [`NLM_F_ACK`] or [`NLM_F_DUMP`], and passes the content of each answer to `found`,
     /// until that breaks.
-    pub fn request(
+    pub(crate) fn request(
         &mut self,
         kind: u16,
         flags: u16,
@@ -149,14 +151,13 @@ impl AsFd for BlockingSocket {
 
 /// A message from the kernel.
 #[derive(Debug)]
-pub struct Message<'a> {
-    pub kind: u16,
+pub(crate) struct Message<'a> {
     sequence: u32,
     pub reply: Reply<'a>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reply<'a> {
+pub(crate) enum Reply<'a> {
     Acknowledged,
     /// `text`: the kernel's explanation, if it gave one.
     Refused {
@@ -173,7 +174,7 @@ pub enum Reply<'a> {
 }
 
 /// The messages in a datagram. Ends at the first one that is malformed.
-pub fn messages(datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
+pub(crate) fn messages(datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     let mut rest = datagram;
     std::iter::from_fn(move || {
         let length = u32::from_ne_bytes(octets(rest, 0)?) as usize;
@@ -186,7 +187,7 @@ pub fn messages(datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
             NLMSG_ERROR => outcome(content)?,
             _ => Reply::Answer { content, consistent: flags & NLM_F_DUMP_INTR == 0 },
         };
-        Some(Message { kind, sequence: u32::from_ne_bytes(octets(header, SEQUENCE_OFFSET)?), reply })
+        Some(Message { sequence: u32::from_ne_bytes(octets(header, SEQUENCE_OFFSET)?), reply })
     })
 }
 

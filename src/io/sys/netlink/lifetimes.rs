@@ -13,7 +13,7 @@ const IFA_F_PERMANENT: u8 = 0x80;
 
 /// Why an address may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fleeting {
+pub(crate) enum Fleeting {
     /// An IPv6 privacy address, which is replaced within days (RFC 8981).
     Temporary,
     /// It has a lease, as from DHCP.
@@ -22,7 +22,7 @@ pub enum Fleeting {
 
 /// The addresses that may change. Empty if the kernel does not list them.
 #[must_use]
-pub fn fleeting() -> BTreeMap<IpAddr, Fleeting> {
+pub(crate) fn fleeting() -> BTreeMap<IpAddr, Fleeting> {
     let mut found = BTreeMap::new();
     let note = |message: &[u8]| {
         found.extend(parse(message));

@@ -5,7 +5,7 @@
 mod message;
 mod removed;
 
-pub use removed::RemovedRouting;
+pub(crate) use removed::RemovedRouting;
 
 use super::{Errno, IFA_PROTO, Kernel, KernelError, errno};
 use crate::config::{Position, Route, Rule};
@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Protocol number of the daemon's routes (`RTPROT_…`) and rules. Same number as for its addresses.
-pub const PROTOCOL: u8 = IFA_PROTO;
+pub(crate) const PROTOCOL: u8 = IFA_PROTO;
 /// How long to wait for a list of routes. The kernel looks through all routes of the host, of which there can be a
 /// million.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,7 +57,7 @@ pub(in crate::io) type PendingRouting = oneshot::Receiver<Vec<Result<(), Routing
 impl RoutingEntry {
     /// Whether other routes may have its destination and metric. The kernel then only refuses an identical one.
     #[must_use]
-    pub fn coexists(&self) -> bool {
+    pub(crate) fn coexists(&self) -> bool {
         matches!(self, RoutingEntry::Route(route) if route.position.is_some())
     }
 
@@ -72,7 +72,7 @@ impl RoutingEntry {
 
     /// `route` or `rule`, for messages.
     #[must_use]
-    pub fn word(&self) -> &'static str {
+    pub(crate) fn word(&self) -> &'static str {
         match self {
             RoutingEntry::Route(_) => "route",
             RoutingEntry::Rule(_) => "rule",

@@ -15,7 +15,7 @@ const MAX_JOBS: usize = 4096;
 pub(super) struct Upkeep(mpsc::Sender<BoxFuture<'static, ()>>);
 
 impl Upkeep {
-    pub fn start(name: &str) -> io::Result<Upkeep> {
+    pub(crate) fn start(name: &str) -> io::Result<Upkeep> {
         let (sender, mut jobs) = mpsc::channel::<BoxFuture<'static, ()>>(MAX_JOBS);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         std::thread::Builder::new().name(name.into()).spawn(move || {
@@ -29,7 +29,7 @@ impl Upkeep {
     }
 
     /// Queues a job, which also runs if nobody waits for its result. If the queue is full, there is no result.
-    pub fn run<T: Send + 'static>(
+    pub(crate) fn run<T: Send + 'static>(
         &self,
         job: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {

@@ -17,12 +17,12 @@ const INDEX_OFFSET: usize = 4;
 
 /// A VRF, by the index of its interface.
 #[derive(Debug, Clone, Copy)]
-pub struct Vrf(NonZeroU32);
+pub(crate) struct Vrf(NonZeroU32);
 
 impl Vrf {
     /// The VRF to which an interface belongs. `None`: the default one.
     #[must_use]
-    pub fn of_interface(ifindex: u32) -> Option<Vrf> {
+    pub(crate) fn of_interface(ifindex: u32) -> Option<Vrf> {
         let mut request = [0; HEADER];
         request[INDEX_OFFSET..][..4].copy_from_slice(&ifindex.to_ne_bytes());
         let mut found = None;
@@ -39,12 +39,12 @@ impl Vrf {
 
     /// The VRF in which this host has the address. `None`: the default one.
     #[must_use]
-    pub fn of_address(addr: IpAddr) -> Option<Vrf> {
+    pub(crate) fn of_address(addr: IpAddr) -> Option<Vrf> {
         Vrf::of_interface(index_of(&local::interface_with(addr)?)?)
     }
 
     /// Lets a socket use this VRF's addresses and routes. Call it before `bind` and `connect`.
-    pub fn enter(self, socket: &impl AsFd) -> io::Result<()> {
+    pub(crate) fn enter(self, socket: &impl AsFd) -> io::Result<()> {
         // It works for both families.
         SockRef::from(socket).bind_device_by_index_v4(Some(self.0))
     }

@@ -14,14 +14,14 @@ const MAX_SENDERS: usize = 256;
 
 /// The last sequence number that was sent, and that of each sender, by VRID and address.
 #[derive(Debug, Default)]
-pub struct Sequences {
+pub(crate) struct Sequences {
     sent: u64,
     received: BTreeMap<(u8, IpAddr), u64>,
 }
 
 impl Sequences {
     /// The sequence number of the next advert.
-    pub fn next(&mut self, hmac: &Hmac, now: SystemTime) -> u64 {
+    pub(crate) fn next(&mut self, hmac: &Hmac, now: SystemTime) -> u64 {
         let now = number(now);
         // After the clock was set back, receivers that check the time would reject a number that only continues.
         self.sent = if is_after(now, self.sent) || is_outside(hmac, self.sent, now) {
@@ -33,7 +33,13 @@ impl Sequences {
     }
 
     /// Whether an advert of this virtual router is authentic and new.
-    pub fn accept(&mut self, hmac: &Hmac, sender: (u8, IpAddr), verdict: Verdict, now: SystemTime) -> bool {
+    pub(crate) fn accept(
+        &mut self,
+        hmac: &Hmac,
+        sender: (u8, IpAddr),
+        verdict: Verdict,
+        now: SystemTime,
+    ) -> bool {
         let sequence = match verdict {
             Verdict::Missing => return !hmac.required,
             Verdict::Invalid => return false,

@@ -20,7 +20,7 @@ mod servers;
 mod tests;
 mod walk;
 
-pub use servers::TlsSite;
+pub(crate) use servers::TlsSite;
 
 use built::BuildDefaults;
 use dump::Dump;
@@ -35,11 +35,11 @@ use std::time::Duration;
 use walk::walk;
 
 /// nginx's own default.
-pub const WORKER_CONNECTIONS: u32 = 512;
+pub(crate) const WORKER_CONNECTIONS: u32 = 512;
 
 /// What the checks need to know of nginx's configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NginxInfo {
+pub(crate) struct NginxInfo {
     pub pid_file: PathBuf,
     /// The files that nginx logs to, except those with variables in their path.
     pub logs: Vec<Log>,
@@ -58,7 +58,7 @@ pub struct NginxInfo {
 
 /// A file that nginx logs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Log {
+pub(crate) struct Log {
     pub path: PathBuf,
     /// It is an error log, and not an access log too. An access log contains text from clients.
     pub errors: bool,
@@ -68,7 +68,7 @@ pub struct Log {
 ///
 /// # Errors
 /// If nginx cannot be run, its configuration is invalid, it takes longer than the timeout, or its output cannot be read.
-pub async fn find(command: &[String], timeout: Duration) -> Result<NginxInfo, String> {
+pub(crate) async fn find(command: &[String], timeout: Duration) -> Result<NginxInfo, String> {
     let (version, dump) = run::version_and_dump(command, timeout).await?;
     read(command, &version, &dump)
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 /// A `server` block at one port with TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TlsSite {
+pub(crate) struct TlsSite {
     /// The first `server_name` that a client could send. It may have a `*`.
     pub name: Option<String>,
     /// As configured, so it can be a wildcard.
@@ -26,7 +26,7 @@ pub struct TlsSite {
 
 impl TlsSite {
     /// The same on all nodes, unless the site is on one host's own address.
-    pub fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         let name = self.name.as_deref().unwrap_or("*");
         if self.address.ip().is_unspecified() {
             format!("{name}:{}", self.address.port())

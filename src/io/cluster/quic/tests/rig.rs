@@ -13,29 +13,29 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-pub const NAME: &str = crate::io::cluster::identity::tls::SERVER_NAME;
-pub const JOIN_ALPN: &[u8] = b"hacl-join/5";
-pub const MEMBER_ALPN: &[u8] = b"haclusterd/5";
-pub const OLD_JOIN_ALPN: &[u8] = b"hacl-join/4";
-pub const OLD_MEMBER_ALPN: &[u8] = b"haclusterd/4";
+pub(crate) const NAME: &str = crate::io::cluster::identity::tls::SERVER_NAME;
+pub(crate) const JOIN_ALPN: &[u8] = b"hacl-join/5";
+pub(crate) const MEMBER_ALPN: &[u8] = b"haclusterd/5";
+pub(crate) const OLD_JOIN_ALPN: &[u8] = b"hacl-join/4";
+pub(crate) const OLD_MEMBER_ALPN: &[u8] = b"haclusterd/4";
 /// The dial key of every node.
-pub const DIAL_KEY: [u8; 16] = [5; 16];
+pub(crate) const DIAL_KEY: [u8; 16] = [5; 16];
 
-pub struct Ca {
+pub(crate) struct Ca {
     issuer: Issuer<'static, KeyPair>,
     cert: Vec<u8>,
 }
 
 /// What a process needs to act as a node: the CA's certificate, and the node's own certificate and key.
 #[derive(Clone)]
-pub struct Credentials {
+pub(crate) struct Credentials {
     pub id: NodeId,
     ca: Vec<u8>,
     cert: Vec<u8>,
     key: Vec<u8>,
 }
 
-pub struct Node {
+pub(crate) struct Node {
     pub transport: Transport,
     pub id: NodeId,
     pub addr: SocketAddr,
@@ -43,7 +43,7 @@ pub struct Node {
 }
 
 impl Ca {
-    pub fn new() -> Ca {
+    pub(crate) fn new() -> Ca {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         let key = KeyPair::generate().unwrap();
@@ -51,24 +51,24 @@ impl Ca {
         Ca { issuer: Issuer::new(params, key), cert }
     }
 
-    pub fn credentials(&self) -> Credentials {
+    pub(crate) fn credentials(&self) -> Credentials {
         let key = KeyPair::generate().unwrap();
         let params = CertificateParams::new(vec![NAME.into()]).unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap().der().to_vec();
         Credentials { id: id_of(&cert), ca: self.cert.clone(), cert, key: key.serialize_der() }
     }
 
-    pub fn node(&self) -> Node {
+    pub(crate) fn node(&self) -> Node {
         self.credentials().start(([127, 0, 0, 1], 0).into())
     }
 }
 
 impl Credentials {
-    pub fn start(&self, bind: SocketAddr) -> Node {
+    pub(crate) fn start(&self, bind: SocketAddr) -> Node {
         self.try_start(bind).unwrap()
     }
 
-    pub fn try_start(&self, bind: SocketAddr) -> Result<Node, TransportError> {
+    pub(crate) fn try_start(&self, bind: SocketAddr) -> Result<Node, TransportError> {
         let (sender, received) = unbounded_channel();
         let events: Events = Arc::new(move |event| drop(sender.send(event)));
         let settings = Settings {
@@ -89,12 +89,12 @@ impl Credentials {
     }
 
     /// An endpoint with quinn alone, which only has the level of [`OLD_MEMBER_ALPN`].
-    pub fn old_endpoint(&self) -> quinn::Endpoint {
+    pub(crate) fn old_endpoint(&self) -> quinn::Endpoint {
         quinn::Endpoint::server(self.server(OLD_MEMBER_ALPN), ([127, 0, 0, 1], 0).into()).unwrap()
     }
 
     /// Trusts this CA, but presents the certificate of another node.
-    pub fn with_certificate_of(&self, other: &Credentials) -> Credentials {
+    pub(crate) fn with_certificate_of(&self, other: &Credentials) -> Credentials {
         Credentials { ca: self.ca.clone(), ..other.clone() }
     }
 
@@ -123,7 +123,7 @@ impl Credentials {
         quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()))
     }
 
-    pub fn client(&self, alpn: &[u8], with_certificate: bool) -> quinn::ClientConfig {
+    pub(crate) fn client(&self, alpn: &[u8], with_certificate: bool) -> quinn::ClientConfig {
         let provider = crate::io::crypto_provider();
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
@@ -143,33 +143,38 @@ impl Credentials {
     }
 
     /// Connects with quinn alone, to do what the transport would not do.
-    pub async fn dial(&self, to: SocketAddr, alpn: &[u8], with_certificate: bool) -> quinn::Connection {
+    pub(crate) async fn dial(
+        &self,
+        to: SocketAddr,
+        alpn: &[u8],
+        with_certificate: bool,
+    ) -> quinn::Connection {
         let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
         let config = self.client(alpn, with_certificate);
         endpoint.connect_with(config, to, NAME).unwrap().await.unwrap()
     }
 
-    pub fn save(&self, dir: &Path) {
+    pub(crate) fn save(&self, dir: &Path) {
         for (name, bytes) in [("ca", &self.ca), ("cert", &self.cert), ("key", &self.key)] {
             std::fs::write(dir.join(name), bytes).unwrap();
         }
     }
 
-    pub fn load(dir: &Path) -> Credentials {
+    pub(crate) fn load(dir: &Path) -> Credentials {
         let [ca, cert, key] = ["ca", "cert", "key"].map(|name| std::fs::read(dir.join(name)).unwrap());
         Credentials { id: id_of(&cert), ca, cert, key }
     }
 }
 
 impl Node {
-    pub fn connect_to(&self, peers: &[&Node]) {
+    pub(crate) fn connect_to(&self, peers: &[&Node]) {
         let peer = |peer: &&Node| Peer { node: Some(peer.id), dial_key: Some(DIAL_KEY), ..at(peer.addr) };
         let peers: Vec<_> = peers.iter().map(peer).collect();
         self.transport.set_peers(&peers);
     }
 
     /// Waits for an event for which `wanted` returns a value. Drops all earlier events.
-    pub async fn wait_for<T>(&mut self, what: &str, mut wanted: impl FnMut(Event) -> Option<T>) -> T {
+    pub(crate) async fn wait_for<T>(&mut self, what: &str, mut wanted: impl FnMut(Event) -> Option<T>) -> T {
         let search = async {
             loop {
                 if let Some(found) = wanted(self.received.recv().await.unwrap()) {
@@ -181,12 +186,12 @@ impl Node {
         found.unwrap_or_else(|_| panic!("timed out waiting for: {what}"))
     }
 
-    pub async fn wait_until_connected(&mut self, of: NodeId) {
+    pub(crate) async fn wait_until_connected(&mut self, of: NodeId) {
         self.wait_for("up", |event| matches!(event, Event::Up { node, .. } if node == of).then_some(()))
             .await;
     }
 
-    pub async fn wait_until_disconnected(&mut self, of: NodeId) -> String {
+    pub(crate) async fn wait_until_disconnected(&mut self, of: NodeId) -> String {
         let down = |event| match event {
             Event::Down { node, reason } if node == of => Some(reason),
             _ => None,
@@ -194,7 +199,7 @@ impl Node {
         self.wait_for("down", down).await
     }
 
-    pub async fn next_datagram(&mut self) -> (NodeId, Vec<u8>) {
+    pub(crate) async fn next_datagram(&mut self) -> (NodeId, Vec<u8>) {
         let datagram = |event| match event {
             Event::Datagram { from, bytes } => Some((from, bytes.to_vec())),
             _ => None,
@@ -202,7 +207,7 @@ impl Node {
         self.wait_for("a datagram", datagram).await
     }
 
-    pub async fn next_stream(&mut self) -> (SocketAddr, Vec<u8>) {
+    pub(crate) async fn next_stream(&mut self) -> (SocketAddr, Vec<u8>) {
         let stream = |event| match event {
             Event::Stream { addr, bytes, .. } => Some((addr, bytes)),
             _ => None,
@@ -212,12 +217,12 @@ impl Node {
 }
 
 /// Any member at this address.
-pub fn at(addr: SocketAddr) -> Peer {
+pub(crate) fn at(addr: SocketAddr) -> Peer {
     Peer::at(addr)
 }
 
 /// Two connected nodes. The first has dialed.
-pub async fn pair(ca: &Ca) -> (Node, Node) {
+pub(crate) async fn pair(ca: &Ca) -> (Node, Node) {
     let (mut a, mut b) = (ca.node(), ca.node());
     a.connect_to(&[&b]);
     a.wait_until_connected(b.id).await;
@@ -226,7 +231,7 @@ pub async fn pair(ca: &Ca) -> (Node, Node) {
 }
 
 /// Waits until a condition holds, and panics after 10 s.
-pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let start = Instant::now();
     while !holds() {
         assert!(start.elapsed() < Duration::from_secs(10), "timed out waiting until {what}");

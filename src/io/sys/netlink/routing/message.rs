@@ -27,7 +27,7 @@ fn protocol() -> RouteProtocol {
 }
 
 /// The request for a list of all routes of the daemon.
-pub fn own_routes_request(ipv6: bool) -> RouteMessage {
+pub(crate) fn own_routes_request(ipv6: bool) -> RouteMessage {
     let mut message = RouteMessage::default();
     message.header.address_family = family(ipv6);
     message.header.protocol = protocol();
@@ -36,7 +36,7 @@ pub fn own_routes_request(ipv6: bool) -> RouteMessage {
 
 /// What identifies a route of the daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RouteKey {
+pub(crate) struct RouteKey {
     pub to: IpNet,
     table: u32,
     metric: u32,
@@ -52,7 +52,7 @@ impl From<&Route> for RouteKey {
 }
 
 impl RouteKey {
-    pub fn of(message: &RouteMessage) -> Option<RouteKey> {
+    pub(crate) fn of(message: &RouteMessage) -> Option<RouteKey> {
         let header = &message.header;
         let mut key = RouteKey {
             to: match header.address_family {
@@ -82,13 +82,13 @@ impl RouteKey {
     }
 
     /// Whether the kernel can have only one of these two routes.
-    pub fn conflicts_with(&self, other: &RouteKey) -> bool {
+    pub(crate) fn conflicts_with(&self, other: &RouteKey) -> bool {
         (self.to, self.table, self.metric, self.tos) == (other.to, other.table, other.metric, other.tos)
     }
 
     /// The message that removes the route. It does not say where the route leads, so that the kernel removes it in any
     /// case, if the daemon has added it.
-    pub fn message(&self) -> RouteMessage {
+    pub(crate) fn message(&self) -> RouteMessage {
         let mut message = own_routes_request(self.to.addr().is_ipv6());
         message.header.destination_prefix_length = self.to.prefix_len();
         message.header.tos = self.tos;
@@ -107,7 +107,7 @@ impl RouteKey {
 ///
 /// # Errors
 /// Returns the name of an interface that does not exist.
-pub fn route(route: &Route) -> Result<RouteMessage, String> {
+pub(crate) fn route(route: &Route) -> Result<RouteMessage, String> {
     let mut message = RouteKey::from(route).message();
     message.header.scope = RouteScope::from(route.scope);
     let attributes = &mut message.attributes;
@@ -186,7 +186,7 @@ impl From<Preference> for RoutePreference {
     }
 }
 
-pub fn rule(rule: &Rule) -> RuleMessage {
+pub(crate) fn rule(rule: &Rule) -> RuleMessage {
     let mut message = RuleMessage::default();
     message.header.family = family(rule.ipv6);
     message.header.tos = rule.tos;
@@ -224,13 +224,13 @@ pub fn rule(rule: &Rule) -> RuleMessage {
     message
 }
 
-pub fn is_own_rule(message: &RuleMessage) -> bool {
+pub(crate) fn is_own_rule(message: &RuleMessage) -> bool {
     message.attributes.contains(&RuleAttribute::Protocol(protocol()))
 }
 
 /// Whether the kernel lists the rule that was added with the message `sent`. For what the message did not say, the
 /// kernel lists its defaults.
-pub fn is_listed_as(sent: &RuleMessage, listed: &RuleMessage) -> bool {
+pub(crate) fn is_listed_as(sent: &RuleMessage, listed: &RuleMessage) -> bool {
     let (a, b) = (&sent.header, &listed.header);
     (a.family, a.tos, a.src_len, a.dst_len, a.action) == (b.family, b.tos, b.src_len, b.dst_len, b.action)
         && b.flags.contains(a.flags)
