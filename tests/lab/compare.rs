@@ -1,5 +1,5 @@
 //! Injects the same faults of nginx and its host into haclusterd and keepalived, and prints one table. Run
-//! `make lab-nginx`.
+//! `make lab NAME=nginx`.
 //!
 //!     nginx killed           | keepalived, kill -0  | gap  7110  8450  7779 ms | lb2 after  7112  8451  7781 ms | moves, lb2 answers
 //!
@@ -123,7 +123,7 @@ struct Outcome {
 }
 
 #[test]
-#[ignore = "takes minutes and needs keepalived: make lab-nginx"]
+#[ignore = "takes minutes and needs keepalived: make lab NAME=nginx"]
 fn nginx_faults_compared_with_keepalived() {
     benchmark(|| {
         println!();

@@ -141,7 +141,7 @@ fn difference(case: &Case, text: &str, dir: &Path) -> Option<String> {
         let messages = messages.replace(&*dir.to_string_lossy(), "");
         return Some(format!("keepalived exits with {exit}: {messages}\n    haclusterd: {complaints:?}"));
     }
-    // This starts keepalived, which takes ten times as long as the check. `make mutations` does it.
+    // This starts keepalived, which takes ten times as long as the check. `make fuzz NAME=mutations` does it.
     let compares_values = !is_rejected && std::env::var_os("MUTATIONS").is_some() && case.options.is_empty();
     compares_values.then(|| values::difference(&file)).flatten()
 }

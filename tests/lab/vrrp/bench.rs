@@ -1,4 +1,4 @@
-//! Compares the virtual routers of haclusterd and keepalived: `make lab-vrrp`.
+//! Compares the virtual routers of haclusterd and keepalived: `make lab NAME=vrrp`.
 
 use super::adverts::{self, Jitter};
 use super::group::{Group, Program};
@@ -22,7 +22,7 @@ fn v3_with_interval(millis: u64) -> AdvertFormat {
 }
 
 #[test]
-#[ignore = "takes minutes and needs a machine that does nothing else: make lab-vrrp"]
+#[ignore = "takes minutes and needs a machine that does nothing else: make lab NAME=vrrp"]
 fn takeover_times() {
     benchmark(|| {
         println!("\n| advert | fault | RFC 9568, ms | haclusterd, gap in ms | keepalived, gap in ms |");
@@ -91,7 +91,7 @@ fn gaps(format: AdvertFormat, new_program: NewProgram, program: &str, fault: Fau
 
 /// Both programs run at the same time, each as the only one of its own virtual router, while all processors are busy.
 #[test]
-#[ignore = "takes minutes and needs a machine that does nothing else: make lab-vrrp"]
+#[ignore = "takes minutes and needs a machine that does nothing else: make lab NAME=vrrp"]
 fn jitter_of_adverts() {
     benchmark(|| {
         let format = v3_with_interval(100);
@@ -116,7 +116,7 @@ fn jitter_of_adverts() {
 }
 
 #[test]
-#[ignore = "takes minutes and needs a machine that does nothing else: make lab-vrrp"]
+#[ignore = "takes minutes and needs a machine that does nothing else: make lab NAME=vrrp"]
 fn many_virtual_routers() {
     benchmark(|| {
         let format = v3_with_interval(1000);
