@@ -107,7 +107,7 @@ impl NewNode {
                 text.push_str(WITH_SHARED);
                 text += "[cluster]\n";
                 text += &line(key::cluster::PROFILE, "\"lan\"         # advert interval 50 ms, lease 500 ms");
-                let comment = "# all members need a release with this level";
+                let comment = "# nodes of 0.6.0 read this; leave it as it is";
                 text += &line(key::cluster::LEVEL, format!("{INIT_LEVEL}               {comment}"));
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));

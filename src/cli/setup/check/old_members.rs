@@ -35,7 +35,7 @@ pub(super) fn refusal(answer: Result<&Snapshot, &ControlError>) -> Option<String
     ))
 }
 
-/// `version`: such as `0.3.0+a9a3312`. An unknown one is not too old.
+/// `version`: such as `0.3.0+1a2b3c4`. An unknown one is not too old.
 fn is_too_old(version: &str) -> bool {
     let mut numbers = version.split('.').map(str::parse);
     match (numbers.next(), numbers.next()) {

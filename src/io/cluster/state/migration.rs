@@ -1,4 +1,4 @@
-//! Migrates a state directory of release 0.1.0. Its files stay as they are, so that this release can start again.
+//! Migrates a state directory of release 0.1.0. Its files stay as they are.
 //!
 //! The node gets a draft of the cluster document: the old voter set and settings, and itself as the only member. That is
 //! enough to own VIPs, because a node's ID is the hash of its key. `daemon::cluster::cluster_document` completes the draft.
@@ -200,7 +200,7 @@ pub(crate) fn store_awaited(dir: &Path, awaited: Vec<(NodeId, String)>) -> Resul
 
 /// The name of the file with the cluster settings that this node uses.
 pub(super) fn settings_file(dir: &Path) -> &'static str {
-    // After a rollback to 0.1.1, that release writes `settings.json`.
+    // If 0.1.1 has run since the migration, it has written `settings.json`.
     let is_new = || matches!(format::load::<Settings>(&dir.join(SETTINGS)), Ok(Some(_)));
     if exists(dir, VOTERS) && !is_new() { SETTINGS_IN_USE } else { SETTINGS }
 }
