@@ -319,7 +319,7 @@ mod tests {
         let args = TestCommand::parse_from(words).args;
         let mut text = String::new();
         let code = print_journal(&args, |line| text += line);
-        (text.lines().map(str::to_owned).collect(), code)
+        (crate::cli::output::table::plain(&text).lines().map(str::to_owned).collect(), code)
     }
 
     fn sample() -> (tempfile::TempDir, PathBuf, usize) {

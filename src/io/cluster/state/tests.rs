@@ -46,10 +46,10 @@ fn accepted_proposal_counts_for_the_level_of_the_file() {
     let dir = safe_dir();
     let mut cluster = one_member();
     let mut proposed = cluster.newest.document.clone();
-    proposed.voters.voters.push(NodeId([3; 16]));
+    proposed.settings.text = "[[vip]]\nfinish_ports = [80]\n".into();
     cluster.votes.accepted = Some((Default::default(), proposed));
     keep_cluster(&StateDir::lock(dir.path()).unwrap(), &cluster).unwrap();
-    assert!(read(dir.path(), CLUSTER).contains("\"level\":2"));
+    assert!(read(dir.path(), CLUSTER).contains("\"level\":6"));
     assert_eq!(load_cluster(dir.path()).unwrap(), cluster);
 }
 

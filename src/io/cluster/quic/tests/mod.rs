@@ -255,7 +255,7 @@ async fn newest_connection_is_written_to_and_the_oldest_is_closed() {
     assert!(theirs[1].closed().await.to_string().contains("replaced by newer connections"));
     assert_eq!(theirs.iter().filter(|c| c.close_reason().is_none()).count(), 4);
     assert!(node.transport.datagram(credentials.id, Bytes::from_static(b"to you")));
-    assert_eq!(&theirs[5].read_datagram().await.unwrap()[..], b"to you");
+    assert_eq!(&theirs[5].read_datagram().await.unwrap()[paths::NUMBER_LEN..], b"to you");
 }
 
 #[tokio::test]
