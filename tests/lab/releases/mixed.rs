@@ -73,65 +73,49 @@ fn upgrade_and_roll_back(roles: &[&str]) {
     }
 }
 
-fn join_through_each_other() {
-    let mut lab = old_cluster(&["member", JOINS_LATER, JOINS_LATER]);
-    lab.node(2).program = own_program();
-    lab.join_through(1, 2, 100);
-    lab.until_in_contact(2, 2);
-    lab.join_through(2, 3, 90);
-    (1..=3).for_each(|host| lab.until_in_contact(host, 3));
-    lab.until_ok(1..=3);
-    ends(&lab, 2, "status", 0, "releases 0.6.0+7ba19eb (lb1, lb3), ");
-    ends(&lab, 1, "members", 0, haclusterd::release::VERSION);
-    // To wait, each release reads the snapshot of the other one.
-    ends(&lab, 1, "standby lb2 --wait", 0, "standby");
-    ends(&lab, 2, "standby lb3 --wait", 0, "standby");
-}
-
 /// All files repeat a route and a check, which the settings then change.
-fn upgrade_with_outdated_copies() {
-    const CHECK: &str = "[[check]]\nname = 'link'\nkind = 'interface'\ninterface = 'eth0'\n";
-    let mut lab = old_cluster(&THREE[..2]);
-    let apply = |lab: &Lab, text: String| {
-        let file = lab.nodes[0].log_file().with_file_name("settings.toml");
-        std::fs::write(&file, text).unwrap();
-        ends(lab, 1, &format!("settings apply {}", file.display()), 0, "is in force");
-    };
-    let settings = |lab: &Lab| lab.nodes[0].must(&["settings", "show"]);
-    let in_force = |lab: &Lab, host: usize| {
-        let shown = lab.nodes[host - 1].must(&["config", "show"]);
-        let lines = shown.lines().filter(|line| line.starts_with("routes") || line.starts_with("fall"));
-        lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
-    };
-
-    for host in 1..=2 {
-        lab.node(host).edit("[[vip]]\n", &format!("{CHECK}[[vip]]\nroutes = ['10.5.0.0/16 dev eth0']\n"));
-        ends(&lab, host, "reload", 0, "");
-    }
-    apply(&lab, format!("{}\n{CHECK}fall = 7\n", settings(&lab).replace("10.5.0.0", "10.6.0.0")));
-
-    for host in 1..=2 {
-        let before = in_force(&lab, host);
-        assert!(before.contains("routes"), "{before}");
-
-        lab.node(host).program = own_program();
-        for _ in 0..2 {
-            ends(&lab, host, "check", 0, "is valid");
-            lab.node(host).restart();
-            lab.until_ok(1..=2);
-            assert_eq!(in_force(&lab, host), before);
-        }
-    }
-
-    apply(&lab, settings(&lab).replace("fall = 7", "fall = 8"));
-    assert!((1..=2).all(|host| in_force(&lab, host).contains("fall = 8")));
-}
-
 #[test]
 fn upgrade_from_7ba19eb_keeps_what_is_in_force() {
-    if is_built() {
-        in_parallel(upgrade_with_outdated_copies);
+    if !is_built() {
+        return;
     }
+    in_parallel(|| {
+        const CHECK: &str = "[[check]]\nname = 'link'\nkind = 'interface'\ninterface = 'eth0'\n";
+        let mut lab = old_cluster(&THREE[..2]);
+        let apply = |lab: &Lab, text: String| {
+            let file = lab.nodes[0].log_file().with_file_name("settings.toml");
+            std::fs::write(&file, text).unwrap();
+            ends(lab, 1, &format!("settings apply {}", file.display()), 0, "is in force");
+        };
+        let settings = |lab: &Lab| lab.nodes[0].must(&["settings", "show"]);
+        let in_force = |lab: &Lab, host: usize| {
+            let shown = lab.nodes[host - 1].must(&["config", "show"]);
+            let lines = shown.lines().filter(|line| line.starts_with("routes") || line.starts_with("fall"));
+            lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
+        };
+
+        for host in 1..=2 {
+            lab.node(host).edit("[[vip]]\n", &format!("{CHECK}[[vip]]\nroutes = ['10.5.0.0/16 dev eth0']\n"));
+            ends(&lab, host, "reload", 0, "");
+        }
+        apply(&lab, format!("{}\n{CHECK}fall = 7\n", settings(&lab).replace("10.5.0.0", "10.6.0.0")));
+
+        for host in 1..=2 {
+            let before = in_force(&lab, host);
+            assert!(before.contains("routes"), "{before}");
+
+            lab.node(host).program = own_program();
+            for _ in 0..2 {
+                ends(&lab, host, "check", 0, "is valid");
+                lab.node(host).restart();
+                lab.until_ok(1..=2);
+                assert_eq!(in_force(&lab, host), before);
+            }
+        }
+
+        apply(&lab, settings(&lab).replace("fall = 7", "fall = 8"));
+        assert!((1..=2).all(|host| in_force(&lab, host).contains("fall = 8")));
+    });
 }
 
 #[test]
@@ -168,9 +152,23 @@ fn three_nodes_are_upgraded_and_rolled_back_one_at_a_time() {
 
 #[test]
 fn nodes_of_each_release_join_through_the_other_one() {
-    if is_built() {
-        in_parallel(join_through_each_other);
+    if !is_built() {
+        return;
     }
+    in_parallel(|| {
+        let mut lab = old_cluster(&["member", JOINS_LATER, JOINS_LATER]);
+        lab.node(2).program = own_program();
+        lab.join_through(1, 2, 100);
+        lab.until_in_contact(2, 2);
+        lab.join_through(2, 3, 90);
+        (1..=3).for_each(|host| lab.until_in_contact(host, 3));
+        lab.until_ok(1..=3);
+        ends(&lab, 2, "status", 0, "releases 0.6.0+7ba19eb (lb1, lb3), ");
+        ends(&lab, 1, "members", 0, haclusterd::release::VERSION);
+        // To wait, each release reads the snapshot of the other one.
+        ends(&lab, 1, "standby lb2 --wait", 0, "standby");
+        ends(&lab, 2, "standby lb3 --wait", 0, "standby");
+    });
 }
 
 #[test]
