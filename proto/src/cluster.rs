@@ -78,6 +78,21 @@ pub enum Message {
     Kept(Vec<(VipId, u32)>),
     /// This address of the receiver has not answered the sender's last port test, but another host on that network has.
     Unanswered(IpAddr),
+    /// The sender's `gateway` check of this name has just had no answer. Needs [`Level::GATEWAY_ANSWERS`](crate::Level::GATEWAY_ANSWERS).
+    GatewaySilent(String),
+    /// The reply to `GatewaySilent`, if the sender's check has ever had an answer.
+    GatewayAnswered(GatewayAnswer),
+}
+
+/// The last answer that a `gateway` check has had.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GatewayAnswer {
+    /// The check's name.
+    pub check: String,
+    /// Milliseconds since it began to ask for that answer.
+    pub asked_ms: u32,
+    /// Milliseconds since the answer arrived.
+    pub answered_ms: u32,
 }
 
 /// Members whose adverts do not reach the sender.

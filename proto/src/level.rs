@@ -16,6 +16,8 @@ impl Level {
     pub const OLDEST: Level = Level(5);
     /// Adds `vip.finish_ports`.
     pub const FINISH_PORTS: Level = Level(6);
+    /// Adds the messages with which nodes compare the answers of their gateway.
+    pub const GATEWAY_ANSWERS: Level = Level(6);
     /// The level of this release.
     pub const NEWEST: Level = Level::FINISH_PORTS;
 }

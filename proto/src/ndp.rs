@@ -277,12 +277,6 @@ impl Repr {
         }
     }
 
-    /// The same message for all hosts of the link. No network card or switch filters it by its group.
-    #[must_use]
-    pub fn for_all_nodes(self) -> Repr {
-        Repr { ethernet: Header { to: multicast_mac(ALL_NODES), ..self.ethernet }, to: ALL_NODES, ..self }
-    }
-
     /// Asks which host has `address`, without an address of the sender: duplicate address detection (RFC 4862,
     /// 5.4.2).
     #[must_use]

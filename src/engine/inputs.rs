@@ -32,6 +32,7 @@ impl Engine {
                 self.send_advert(node, now);
                 self.repeat_reach(node);
             }
+            Input::Level(node, level) => self.election.peers.set_level(node, level),
             Input::Check { name, part, outcome } => self.check_result(&name, &part, &outcome, now),
             Input::Installed(all) => self.kernel_answered(all, now, Engine::installed),
             Input::Removed(all) => self.kernel_answered(all, now, Engine::removed),
@@ -212,6 +213,8 @@ impl Engine {
                 self.change_vip(report.vip, now, |vip, view, _| vip.cloud.receive_report(from, report, view));
             }
             Message::Findings(findings) => self.receive_findings(from, findings, now),
+            Message::GatewaySilent(check) => self.send_gateway_answer(from, check, now),
+            Message::GatewayAnswered(answer) => self.receive_gateway_answer(&answer, now),
             Message::Reach(reach) => self.receive_reach(from, reach, now),
             Message::Readiness(readiness) => {
                 if self.election.peers.set_readiness(from, readiness, now) {
@@ -519,6 +522,7 @@ fn is_frequent(input: &Input) -> bool {
         Input::Deadline
             | Input::Message { .. }
             | Input::Connected(..)
+            | Input::Level(..)
             | Input::Check { .. }
             | Input::Installed(_)
             | Input::Removed(_)

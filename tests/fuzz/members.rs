@@ -160,7 +160,7 @@ pub fn snapshot() -> Snapshot {
 pub mod seeds {
     use super::*;
     use crate::engine::Action;
-    use haclusterd_proto::cluster::{Freed, Move, Observation, Release, Silent, Takeover};
+    use haclusterd_proto::cluster::{Freed, GatewayAnswer, Move, Observation, Release, Silent, Takeover};
     use haclusterd_proto::control::Degree;
     use haclusterd_proto::document::Member;
     use haclusterd_proto::findings::{Finding, Findings, Standing};
@@ -224,6 +224,12 @@ pub mod seeds {
             Message::Overrule(vip, haclusterd_proto::MacAddr([2; 6])),
             Message::Kept(vec![(vip, u32::MAX)]),
             Message::Unanswered([10, 0, 0, 1].into()),
+            Message::GatewaySilent("nginx".into()),
+            Message::GatewayAnswered(GatewayAnswer {
+                check: "nginx".into(),
+                asked_ms: u32::MAX,
+                answered_ms: 1,
+            }),
             Message::Silent(Silent { members: vec![(SENDER, Incarnation(1))] }),
             Message::Observation(Observation { vip, owner, missed_ms: Some(5000), reaches: vec![RECEIVER] }),
             Message::Takeover(Takeover { vips: vec![(vip, term)], why: "priority 150 > 100".into() }),

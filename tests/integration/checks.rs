@@ -186,7 +186,7 @@ impl Watch {
     /// Waits for the next result. Returns its reason, or `pass`.
     fn reason(&self) -> String {
         match self.next().1 {
-            Outcome::Pass => "pass".into(),
+            Outcome::Pass | Outcome::Answered(_) => "pass".into(),
             Outcome::Number(number) => number.to_string(),
             Outcome::Warn(reason)
             | Outcome::Saturated(reason)
@@ -195,7 +195,7 @@ impl Watch {
             | Outcome::Certain(reason)
             | Outcome::Outage(reason, _)
             | Outcome::NoProxy(reason)
-            | Outcome::Silent(reason)
+            | Outcome::Unanswered(reason, _)
             | Outcome::Closing(reason) => reason,
         }
     }

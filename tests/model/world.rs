@@ -967,6 +967,8 @@ impl Packet {
             Message::Findings(_) => "findings".into(),
             Message::Connections(_) | Message::Kept(_) => "connections".into(),
             Message::Unanswered(_) => "unanswered test".into(),
+            Message::GatewaySilent(_) => "silent gateway".into(),
+            Message::GatewayAnswered(_) => "answer of the gateway".into(),
             Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => "relay".into(),
         };
         format!("{} to {}: {what}", name(self.from), name(self.to))

@@ -131,7 +131,7 @@ fn answers() -> impl Iterator<Item = Message> {
     })
 }
 
-fn reports() -> [Message; 6] {
+fn reports() -> [Message; 8] {
     let vip = VipId(1);
     let socket = address("10.0.0.11:443");
     let mac = MacAddr([2, 3, 4, 5, 6, 7]);
@@ -157,6 +157,8 @@ fn reports() -> [Message; 6] {
         Message::Overrule(vip, mac),
         Message::Kept(vec![(vip, 2500)]),
         Message::Unanswered(socket.ip()),
+        Message::GatewaySilent("gateway".into()),
+        Message::GatewayAnswered(GatewayAnswer { check: "gateway".into(), asked_ms: 300, answered_ms: 2 }),
     ]
 }
 
@@ -219,6 +221,8 @@ fn add_packets(examples: &mut Examples) {
             Message::Overrule(..) => "overrule",
             Message::Kept(_) => "kept",
             Message::Unanswered(_) => "unanswered",
+            Message::GatewaySilent(_) => "gateway silent",
+            Message::GatewayAnswered(_) => "gateway answered",
             Message::Move(_) => "move",
             Message::Silent(_) => "silent",
             Message::Observation(_) => "observation",

@@ -5,10 +5,13 @@ use super::sites::{PRIVATE, Site};
 use super::verdicts::command;
 use haclusterd_engine::health::{CheckConfig, Outcome, Subject};
 use haclusterd_engine::{Config, Input};
+use haclusterd_proto::Level;
+use haclusterd_proto::cluster::{GatewayAnswer, Message};
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::Firewall;
 use haclusterd_sim::world::{Plan, SECOND, vip};
+use std::time::Duration;
 
 type Adjust = fn(usize, &mut Config);
 
@@ -38,19 +41,20 @@ fn site_of(plan: Plan, check: Adjust) -> Site {
     site
 }
 
-/// Each second, the nodes ask in this order. The gateway does not answer those in `silent`, which hear each other's questions.
+/// Each second, the nodes ask in this order. The gateway does not answer those in `silent`.
 fn rounds(site: &mut Site, count: usize, order: &[usize], silent: &[usize]) {
     for at in order.repeat(count) {
-        let is_heard = |other: &usize| *other != at && !site.world.cut.contains(&(*other, at));
-        let outcome = match (silent.contains(&at), silent.iter().any(is_heard)) {
-            (true, true) => Outcome::Silent("no answer".into()),
-            (true, false) => Outcome::Fail("no answer".into()),
-            (false, _) => Outcome::Pass,
-        };
-
-        site.world.feed(at, Input::Check { name: "gateway".into(), part: String::new(), outcome });
+        end_round(site, at, !silent.contains(&at), 0);
         site.run(SECOND / order.len() as u64);
     }
+}
+
+/// `waited`: microseconds since the question.
+fn end_round(site: &mut Site, at: usize, is_answered: bool, waited: u64) {
+    let waited = Duration::from_micros(waited);
+    let outcome =
+        if is_answered { Outcome::Answered(waited) } else { Outcome::Unanswered("no answer".into(), waited) };
+    site.world.feed(at, Input::Check { name: "gateway".into(), part: String::new(), outcome });
 }
 
 fn standby(site: &mut Site, at: usize, on: bool) {
@@ -72,6 +76,102 @@ fn outage_of_the_router_moves_nothing_whichever_node_notices_first() {
             }
         }
     }
+}
+
+/// Each node has its own interval, and the router is slow. It answers the questions that it gets before and after its outage.
+#[test]
+fn outage_of_the_router_moves_nothing_whatever_the_intervals_are() {
+    for seed in 0..40 {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let begin = random.u64(3 * SECOND..5 * SECOND);
+        let outage = begin..begin + random.u64(SECOND..8 * SECOND);
+
+        let mut results = Vec::new();
+        for at in 0..3 {
+            let interval = random.u64(SECOND / 2..2 * SECOND);
+            for asked in (random.u64(..interval)..20 * SECOND).step_by(interval as usize) {
+                let is_answered = !outage.contains(&asked);
+                let waited = if is_answered { random.u64(..interval * 9 / 10) } else { interval * 9 / 10 };
+                results.push((asked + waited, at, is_answered, waited));
+            }
+        }
+        results.sort_unstable();
+
+        let mut site = site(3, CHECKS[seed as usize % 3]);
+        let mut now = 0;
+        for (end, at, is_answered, waited) in results {
+            site.run(end - now);
+            now = end;
+            end_round(&mut site, at, is_answered, waited);
+        }
+        assert_eq!(site.owners(), [0], "seed {seed}");
+    }
+}
+
+#[test]
+fn late_answer_of_a_router_that_has_died_moves_nothing() {
+    let mut site = site(2, CHECKS[0]);
+
+    // The backup has asked just before the owner.
+    site.run(SECOND);
+    end_round(&mut site, 1, true, SECOND * 7 / 10);
+    site.run(SECOND / 10);
+    end_round(&mut site, 0, false, SECOND * 7 / 10);
+    site.run(SECOND / 10);
+
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+}
+
+#[test]
+fn delayed_report_of_an_answer_before_the_outage_moves_nothing() {
+    let mut site = site(2, CHECKS[0]);
+    site.run(SECOND);
+    end_round(&mut site, 0, false, 0);
+
+    // The backup had asked 50 ms before the owner, but its reply takes 100 ms.
+    site.run(SECOND / 10);
+    let answer = GatewayAnswer { check: "gateway".into(), asked_ms: 50, answered_ms: 49 };
+    site.world.feed(0, Input::Message { from: site.world.id(1), message: Message::GatewayAnswered(answer) });
+
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
+}
+
+#[test]
+fn answer_of_a_router_that_has_returned_during_a_round_moves_nothing() {
+    let mut site = site(2, CHECKS[0]);
+    rounds(&mut site, 5, &[0, 1], &[0, 1]);
+
+    end_round(&mut site, 1, true, 0);
+    site.run(SECOND / 10);
+    end_round(&mut site, 0, false, SECOND / 2);
+    site.run(SECOND / 2);
+
+    rounds(&mut site, 3, &[0, 1], &[]);
+    assert_eq!(site.owners(), [0]);
+}
+
+#[test]
+fn check_that_has_lost_the_router_needs_all_its_answers_to_recover() {
+    let mut site = site(2, CHECKS[2]);
+    rounds(&mut site, 10, &[0, 1], &[0]);
+
+    rounds(&mut site, 2, &[0, 1], &[]);
+    assert_eq!(site.owners(), [0, 1]);
+
+    rounds(&mut site, 5, &[0, 1], &[]);
+    assert_eq!(site.owners(), [0, 1, 0]);
+}
+
+/// It would never report its answers.
+#[test]
+fn check_is_a_plain_one_beside_a_node_of_the_last_release() {
+    let mut site = site(2, CHECKS[0]);
+    site.world.feed(0, Input::Level(site.world.id(1), Level::OLDEST));
+
+    rounds(&mut site, 2, &[0], &[0]);
+    assert_eq!(site.owners(), [0, 1]);
 }
 
 #[test]
@@ -350,30 +450,25 @@ fn only_two(at: usize, config: &mut Config) {
 
 #[test]
 fn node_that_may_not_own_the_vip_does_not_keep_it_on_a_dead_service() {
-    for silent in [&[0, 1][..], &[0, 1, 2]] {
-        let mut site = site(3, only_two);
-        site.world.hosts[1].has_bad_page = true;
-        site.world.check_pages();
-        rounds(&mut site, 5, &[0, 1, 2], silent);
-        assert_eq!(site.owners(), [0], "{silent:?}");
+    let mut site = site(3, only_two);
+    site.world.hosts[1].has_bad_page = true;
+    site.world.check_pages();
+    rounds(&mut site, 5, &[0, 1, 2], &[0, 1, 2]);
+    assert_eq!(site.owners(), [0]);
 
-        site.world.set_health(0, false);
-        rounds(&mut site, 1, &[0, 1, 2], silent);
-        assert_eq!(site.owners(), [0, 1], "{silent:?}");
-    }
+    site.world.set_health(0, false);
+    rounds(&mut site, 1, &[0, 1, 2], &[0, 1, 2]);
+    assert_eq!(site.owners(), [0, 1]);
 }
 
 #[test]
-fn two_nodes_without_the_router_report_it_and_leave_the_move_to_the_operator() {
-    let mut site = site(3, CHECKS[0]);
-    rounds(&mut site, 20, &[0, 1, 2], &[0, 1]);
-    assert_eq!(site.owners(), [0]);
-    assert_eq!([0, 1, 2].map(|at| verdict(&site, at)), [State::Down; 3]);
-
-    site.move_to(2, false).unwrap();
-    rounds(&mut site, 5, &[0, 1, 2], &[0, 1]);
-    assert_eq!(site.owners(), [0, 2]);
-    assert_eq!(verdict(&site, 0), State::Degraded);
+fn two_nodes_without_the_router_leave_the_vip_to_the_third() {
+    for order in [[0, 1, 2], [2, 1, 0]] {
+        let mut site = site(3, CHECKS[0]);
+        rounds(&mut site, 4, &order, &[0, 1]);
+        assert_eq!(site.answered_by(), Some(2));
+        assert_eq!(verdict(&site, 0), State::Degraded);
+    }
 }
 
 #[test]
@@ -419,17 +514,14 @@ fn restart_of_a_daemon_moves_nothing_while_the_router_is_away() {
 /// After a power failure, hosts can be back before their router.
 #[test]
 fn backup_that_starts_while_the_router_is_away_does_not_get_the_vip() {
-    for check in [CHECKS[0], CHECKS[1]] {
-        let mut site = site(2, check);
-        site.world.stop(1, false);
-        rounds(&mut site, 8, &[0], &[0]);
+    let mut site = site(2, CHECKS[0]);
+    site.world.stop(1, false);
+    rounds(&mut site, 8, &[0], &[0]);
 
-        // The owner hears its first question before that has a result.
-        site.world.start(1);
-        rounds(&mut site, 1, &[0], &[0, 1]);
-        rounds(&mut site, 10, &[1, 0], &[0, 1]);
-        assert_eq!(site.owners(), [0]);
-    }
+    site.world.start(1);
+    rounds(&mut site, 1, &[0], &[0, 1]);
+    rounds(&mut site, 10, &[1, 0], &[0, 1]);
+    assert_eq!(site.owners(), [0]);
 }
 
 #[test]
@@ -444,62 +536,32 @@ fn node_without_the_router_does_not_keep_the_vip_after_an_outage() {
     }
 }
 
+/// Only that node has the router, so the checks of the other two are down.
 #[test]
-fn node_that_has_lost_the_router_first_takes_over_from_a_dead_service() {
-    let mut site = site(2, CHECKS[0]);
-    rounds(&mut site, 10, &[0, 1], &[1]);
-    rounds(&mut site, 1, &[0, 1], &[0, 1]);
-
-    site.world.set_health(0, false);
-    site.until_served_by(1, SECOND / 2);
-}
-
-#[test]
-fn dead_node_with_the_router_prevents_no_failover_and_causes_no_move() {
+fn vip_comes_to_rest_beside_a_dead_node_with_the_router() {
     for check in CHECKS {
         let mut site = site(3, check);
         site.world.set_health(2, false);
         rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
-        rounds(&mut site, 10, &[1, 0, 2], &[]);
-        rounds(&mut site, 10, &[0, 1, 2], &[0, 1]);
-        assert_eq!(site.owners(), [0]);
 
-        site.world.set_health(0, false);
-        site.until_served_by(1, SECOND / 10);
+        let owners = site.owners().to_vec();
+        rounds(&mut site, 30, &[0, 1, 2], &[0, 1]);
+        assert_eq!(site.owners(), owners);
+        assert!(!owners.contains(&2));
     }
 }
 
-/// A backup with a longer interval notices the outage too late. The connections of the first owner wait for 5 s.
 #[test]
-fn vip_returns_soon_from_a_backup_that_notices_the_outage_late() {
+fn outage_of_the_router_moves_nothing_to_a_backup_that_notices_it_late() {
     let mut site = site(2, CHECKS[0]);
-    rounds(&mut site, 3, &[0], &[0]);
-    assert_eq!(site.owners(), [0, 1]);
-
-    rounds(&mut site, 1, &[1, 0], &[0, 1]);
-    assert_eq!(site.owners(), [0, 1, 0]);
-}
-
-#[test]
-fn excuse_ends_after_as_many_plain_failures_as_the_check_needs() {
-    let mut site = site(2, CHECKS[0]);
-    rounds(&mut site, 5, &[0, 1], &[0, 1]);
-
-    for _ in 0..3 {
-        rounds(&mut site, 1, &[0], &[0]);
-        rounds(&mut site, 1, &[0, 1], &[0, 1]);
-    }
+    rounds(&mut site, 10, &[0], &[0]);
+    rounds(&mut site, 2, &[1, 0], &[0, 1]);
     assert_eq!(site.owners(), [0]);
-
-    rounds(&mut site, 2, &[0], &[0]);
-    assert_eq!(site.owners(), [0, 1]);
 }
 
 #[test]
-fn single_answer_to_the_backup_moves_nothing() {
+fn answer_to_the_backup_before_the_outage_moves_nothing() {
     let mut site = site(2, CHECKS[0]);
-    rounds(&mut site, 5, &[0, 1], &[0, 1]);
-
     rounds(&mut site, 1, &[1], &[]);
     rounds(&mut site, 2, &[0], &[0, 1]);
     rounds(&mut site, 5, &[1, 0], &[0, 1]);
@@ -524,9 +586,9 @@ fn outage_of_the_router_moves_nothing_if_one_result_decides() {
         });
         rounds(&mut site, 6, order, order);
 
-        // The router returns after the owner's question, which the others still hear.
-        rounds(&mut site, 1, &order[order.len() - 1..], &[]);
-        rounds(&mut site, 1, &[0], order);
+        // The router returns after the owner's question, and another node gets its answer first.
+        rounds(&mut site, 1, &[1], &[]);
+        end_round(&mut site, 0, false, 3 * SECOND / 2);
         rounds(&mut site, 5, order, &[]);
         assert_eq!(site.owners(), [0], "{order:?}");
     }
@@ -553,19 +615,6 @@ fn split_leaves_no_master_on_the_side_without_the_router() {
 }
 
 #[test]
-fn master_stays_without_the_router_if_the_backup_is_away_for_a_second() {
-    let mut site = virtual_routers_without_gateway();
-    site.world.stop(1, false);
-    rounds(&mut site, 1, &[0], &[0]);
-
-    site.world.start(1);
-    for _ in 0..5 {
-        assert_eq!(site.world.holders(vip(0)), [0]);
-        rounds(&mut site, 1, &[0, 1], &[0, 1]);
-    }
-}
-
-#[test]
 fn outage_of_the_router_does_not_release_the_vip() {
     let mut site = site(2, |at, config| {
         CHECKS[0](at, config);
@@ -575,8 +624,8 @@ fn outage_of_the_router_does_not_release_the_vip() {
     rounds(&mut site, 5, &[0, 1], &[0, 1]);
     assert_eq!(site.world.holders(vip(0)), [0]);
 
-    rounds(&mut site, 2, &[0], &[0]);
-    rounds(&mut site, 2, &[1], &[1]);
+    site.world.stop(1, false);
+    rounds(&mut site, 3, &[0], &[0]);
     assert!(site.world.holders(vip(0)).is_empty());
 }
 

@@ -261,7 +261,7 @@ fn row(first: &First, lacks_role: bool) -> Vec<Cell> {
         part => format!("{} {part}", first.check),
     };
     let (word, tone, reason) = match &first.outcome {
-        Some(Outcome::Pass) => ("ok".to_owned(), Tone::Good, ""),
+        Some(Outcome::Pass | Outcome::Answered(_)) => ("ok".to_owned(), Tone::Good, ""),
         Some(Outcome::Number(number)) => (number.to_string(), Tone::Plain, ""),
         Some(Outcome::Warn(reason)) => ("warn".to_owned(), Tone::Warn, reason.as_str()),
         Some(Outcome::Saturated(reason)) => ("saturated".to_owned(), Tone::Warn, reason.as_str()),
@@ -271,7 +271,7 @@ fn row(first: &First, lacks_role: bool) -> Vec<Cell> {
             | Outcome::Closing(reason)
             | Outcome::Outage(reason, _)
             | Outcome::NoProxy(reason)
-            | Outcome::Silent(reason)
+            | Outcome::Unanswered(reason, _)
             | Outcome::BadPage(reason),
         ) => ("failed".to_owned(), Tone::Bad, reason.as_str()),
         None => ("failed".to_owned(), Tone::Bad, "no result before the timeout"),

@@ -239,6 +239,7 @@ fn start_transport(
             core.send(ToCore::Input(Input::Connected(node, role)));
             background.send_from_network(ToBackground::Greet(node, addr));
         }
+        quic::Event::Level { node, level } => core.send(ToCore::Input(Input::Level(node, level))),
         quic::Event::Down { node, reason } => {
             tracing::debug!("connection to {} closed: {reason}", node.short())
         }

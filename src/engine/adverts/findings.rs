@@ -2,6 +2,7 @@
 
 use crate::Engine;
 use crate::interface::checks::Outcome;
+use crate::node::health::rounds::Company;
 use crate::node::history::{self, PAGE_MEMORY};
 use crate::text::event::Notice;
 use crate::time::Instant;
@@ -18,7 +19,10 @@ impl Engine {
         // A result can also change a reason, a degree or a number alone.
         self.outbox.due.state_changed();
         let before = self.node.health.checks.effects();
-        let state = self.node.health.report(name, part, outcome, now);
+        let has_other_check =
+            matches!(outcome, Outcome::Unanswered(..)) && self.ask_for_gateway_answers(name, now);
+        let company = Company { has_other_check, is_resuming: self.node.is_resuming(now) };
+        let state = self.node.health.report(name, part, outcome, company, now);
         if state.is_some()
             || self.node.health.checks.effects() != before
             || self.node.health.has_failed_page()

@@ -1,6 +1,7 @@
 //! Sends this node's adverts and publishes its member record.
 
 mod findings;
+mod gateway_answers;
 mod lapses;
 pub(crate) mod pace;
 mod relays;

@@ -14,7 +14,7 @@ use haclusterd_proto::findings::Findings;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::reach::Reach;
 use haclusterd_proto::readiness::Readiness;
-use haclusterd_proto::{Incarnation, MacAddr, NodeId, Role, Term, VipId};
+use haclusterd_proto::{Incarnation, Level, MacAddr, NodeId, Role, Term, VipId};
 use relay::{Miss, Relay};
 use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
@@ -58,6 +58,9 @@ pub(crate) struct Peer {
     recoveries: BTreeMap<String, Instant>,
     /// Its role by the cluster document at its last connection. `None`: it has not connected yet.
     role: Option<Role>,
+    /// See [`Input::Level`](crate::Input::Level).
+    #[serde(skip)] // the model has one level
+    level: Option<Level>,
     /// When a record first said that the member leaves for good.
     left_at: Option<Instant>,
     /// `None`: no advert was received yet.
@@ -205,6 +208,13 @@ impl Peers {
     pub(crate) fn connected(&mut self, node: NodeId, role: Role, now: Instant) {
         if let Some(peer) = self.entry(node, now) {
             peer.role = Some(role);
+        }
+    }
+
+    /// Notes the level of a known node.
+    pub(crate) fn set_level(&mut self, node: NodeId, level: Level) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.level = Some(level);
         }
     }
 
@@ -457,6 +467,11 @@ impl Peer {
     #[must_use]
     pub(crate) fn last_advert_at(&self) -> Option<Instant> {
         self.last_advert.as_ref().map(|h| h.at)
+    }
+
+    /// Whether it reads the messages of this level.
+    pub(crate) fn has_level(&self, level: Level) -> bool {
+        self.level.is_none_or(|own| own >= level)
     }
 
     /// Returns true if its adverts arrive, and no majority of the voters misses them.

@@ -4,6 +4,7 @@ use haclusterd_proto::VipId;
 use haclusterd_proto::control::Degree;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// The part of a check of nginx that tests the disks of its logs.
 pub const LOGS_PART: &str = "logs";
@@ -72,6 +73,7 @@ pub enum Outcome {
     /// A number, which is multiplied by the weight and added to the priority.
     Number(i32),
     /// A failure, which counts towards `fall`.
+    #[serde(alias = "Silent")] // in journals of 0.6.0
     Fail(String),
     /// A failure that counts at once, because it is certain: for example, the process has exited or the disk is full.
     Certain(String),
@@ -84,8 +86,10 @@ pub enum Outcome {
     /// Like `Fail`, for a web port of this host that refuses connections, while the checked nginx may only be an
     /// application. So that nginx does not show that clients are served.
     NoProxy(String),
-    /// Like `Fail`, for a gateway that answers neither this host nor the check of another one.
-    Silent(String),
+    /// Like `Pass`, for a gateway that was asked by ARP this long ago.
+    Answered(Duration),
+    /// Like `Fail`, for a gateway that was asked by ARP this long ago. It may be away for all nodes (G11).
+    Unanswered(String, Duration),
 }
 
 /// The VIPs and virtual routers whose service is gone on this host.
@@ -107,9 +111,13 @@ impl Outcome {
             | Outcome::Closing(_)
             | Outcome::Outage(..)
             | Outcome::NoProxy(_)
-            | Outcome::Silent(_) => Some(Degree::Down),
+            | Outcome::Unanswered(..) => Some(Degree::Down),
             Outcome::BadPage(_) => Some(Degree::Page),
-            Outcome::Pass | Outcome::Warn(_) | Outcome::Saturated(_) | Outcome::Number(_) => None,
+            Outcome::Pass
+            | Outcome::Answered(_)
+            | Outcome::Warn(_)
+            | Outcome::Saturated(_)
+            | Outcome::Number(_) => None,
         }
     }
 }

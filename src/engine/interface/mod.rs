@@ -355,6 +355,8 @@ pub enum Input {
     Proxied(Vec<(VipId, bool)>),
     /// The members that run, but whose connections are refused because their release is too old. This replaces the previous set.
     TooOld(BTreeSet<NodeId>),
+    /// The level of the newest connection to that node. It follows [`Input::Connected`]. Without it, the node has all levels.
+    Level(NodeId, haclusterd_proto::Level),
 }
 
 /// An operator's last `move` of a VIP, if it has named this node, has overruled hosts, or other nodes may have missed it.

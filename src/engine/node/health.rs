@@ -8,14 +8,17 @@
 //! lacks.
 
 mod check;
+pub(crate) mod rounds;
 
 pub use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outage, Outcome, Subject, Track};
 pub(crate) use check::Effect;
 
+use crate::time::Instant;
 use check::Check;
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::CheckState;
 use haclusterd_proto::{Priority, VipId};
+use rounds::{Answer, Company, Rounds};
 use serde::Serialize;
 
 /// Which checks count as passed while they have no result.
@@ -86,6 +89,27 @@ impl CheckSet {
         for check in self.checks.iter_mut().filter(|check| check.name() == name && !check.is_missing) {
             check.is_role = true;
         }
+    }
+
+    /// G11: notes a result that [`CheckSet::report`] has just counted.
+    pub(crate) fn note_round(&mut self, name: &str, outcome: &Outcome, company: Company, now: Instant) {
+        let Some(check) = self.checks.iter_mut().find(|check| check.name() == name) else { return };
+        let is_up = check.is_up();
+        match outcome {
+            Outcome::Unanswered(_, waited) => check.rounds.on_silence(now.before(*waited), company, now),
+            Outcome::Answered(waited) => {
+                check.rounds.on_answer(Answer { asked: now.before(*waited), arrived: now }, is_up)
+            }
+            _ if outcome.degree().is_none() => {
+                check.rounds.on_answer(Answer { asked: now, arrived: now }, is_up)
+            }
+            _ => check.rounds.on_own_fault(),
+        }
+    }
+
+    /// `None`: there is no such check.
+    pub(crate) fn rounds_of(&mut self, name: &str) -> Option<&mut Rounds> {
+        self.checks.iter_mut().find(|check| check.name() == name).map(|check| &mut check.rounds)
     }
 
     /// G11: whether a check is reported as failed, but counts as passed.

@@ -1,5 +1,6 @@
 //! Whether this host can serve VIPs: its checks, its fence, its links, and how often they have failed.
 
+use super::health::rounds::Company;
 use super::health::{CheckSet, Outcome, Trust};
 use super::history::History;
 use super::hold_down::HoldDown;
@@ -69,10 +70,12 @@ impl LocalHealth {
         name: &str,
         part: &str,
         outcome: &Outcome,
+        company: Company,
         now: Instant,
     ) -> Option<CheckState> {
         let before = self.checks.health();
         let state = self.checks.report(name, part, outcome);
+        self.checks.note_round(name, outcome, company, now);
         if self.checks.health() != before {
             self.changed_at = now;
         }

@@ -3,14 +3,12 @@
 use super::http;
 use super::links::Links;
 use super::worker::{BlockingWorker, WorkerError};
-use crate::config::{Check, Counting, Gateway, Method, is_link_local};
-use crate::engine::health::{CheckConfig, CheckSet, Outcome};
-use crate::io::sys::neighbor::gateway::{GatewayInquiries, Reply};
-use crate::io::sys::neighbor::source;
+use crate::config::{Check, Gateway, Method, is_link_local};
+use crate::engine::health::Outcome;
+use crate::io::sys::neighbor::{Inquiry, NeighborError, source};
 use arc_swap::ArcSwap;
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::checksum::Sum;
-use haclusterd_proto::control::Health;
 use ipnet::IpNet;
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io::{self, Read};
@@ -36,15 +34,12 @@ enum Request {
 }
 
 /// Asks by ARP or neighbor solicitation.
+#[derive(Default)]
 struct Arp {
     /// `None`: the interfaces are not known yet.
     links: Option<Links>,
     /// When a test first found one of the interface's addresses tentative. A duplicate stays so.
     tentative_since: Option<Instant>,
-    inquiries: GatewayInquiries,
-    /// Counts the rounds as the engine does for the election, where a shared silence is a pass (G11).
-    /// Its first result decides, even if the engine has kept a state from `initial` or from before a reload.
-    rounds: CheckSet,
 }
 
 impl Checker {
@@ -58,22 +53,10 @@ impl Checker {
             })
         };
         let request = match gateway.method {
-            Method::Arp => Request::Arp(Box::new(Arp::new(check.counting))),
+            Method::Arp => Request::Arp(Box::default()),
             Method::Icmp => Request::Ping(ping()),
         };
         Checker { gateway, timeout, request, vips }
-    }
-
-    async fn ask(&mut self) -> Result<Reply, String> {
-        match &mut self.request {
-            Request::Arp(arp) => arp.round(&self.gateway, &self.vips.load_full(), self.timeout).await,
-            Request::Ping(worker) => {
-                let failed =
-                    |error: WorkerError| Err(error.describe(http::timeout_reason("answer", self.timeout)));
-                // `ping` has the same timeout and normally ends first.
-                worker.run((), self.timeout * 2).await.unwrap_or_else(failed).map(|()| Reply::Answer)
-            }
-        }
     }
 }
 
@@ -81,48 +64,32 @@ impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
         let address = self.gateway.address;
-        let no_answer = http::timeout_reason("answer", self.timeout);
 
-        match self.ask().await {
-            Ok(Reply::Answer) => Outcome::Pass,
-            Ok(Reply::Silence) => Outcome::Fail(format!("{address}: {no_answer}")),
-            Ok(Reply::SharedSilence) => Outcome::Silent(format!("{address}: {no_answer}")),
-            Err(reason) => Outcome::Fail(format!("{address}: {reason}")),
-        }
+        let outcome = match &mut self.request {
+            Request::Arp(arp) => arp.round(&self.gateway, &self.vips.load_full(), self.timeout).await,
+            Request::Ping(worker) => {
+                let failed =
+                    |error: WorkerError| Err(error.describe(http::timeout_reason("answer", self.timeout)));
+                // `ping` has the same timeout and normally ends first.
+                worker.run((), self.timeout * 2).await.unwrap_or_else(failed).map(|()| Outcome::Pass)
+            }
+        };
+        outcome.unwrap_or_else(|reason| Outcome::Fail(format!("{address}: {reason}")))
     }
 }
 
 impl Arp {
-    fn new(counting: Counting) -> Arp {
-        let rounds = CheckSet::new(&[CheckConfig::new("", counting.rise, counting.fall, 0)]);
-        Arp { links: None, tentative_since: None, inquiries: GatewayInquiries::default(), rounds }
-    }
-
+    /// Opens a new socket each time, because an interface that was removed and added again has another index.
     async fn round(
         &mut self,
         gateway: &Gateway,
         vips: &[IpAddr],
         timeout: Duration,
-    ) -> Result<Reply, String> {
-        let reply = self.ask(gateway, vips, timeout).await;
-        let outcome = match reply {
-            Ok(Reply::Answer | Reply::SharedSilence) => Outcome::Pass,
-            Ok(Reply::Silence) | Err(_) => Outcome::Fail(String::new()),
-        };
-
-        self.rounds.report("", "", &outcome);
-        reply
-    }
-
-    /// Opens a new socket each time, because an interface that was removed and added again has another index.
-    /// It also asks and listens without a carrier. After a switch's restart, all hosts then hear the first question.
-    async fn ask(&mut self, gateway: &Gateway, vips: &[IpAddr], timeout: Duration) -> Result<Reply, String> {
+    ) -> Result<Outcome, String> {
         let links = match &mut self.links {
             Some(links) => links,
             None => self.links.insert(Links::watch().await?),
         };
-
-        let is_down = self.rounds.health() == Health::Failed;
 
         loop {
             let since = self.tentative_since.take().unwrap_or_else(Instant::now);
@@ -143,22 +110,36 @@ impl Arp {
                 sources.retain(|source| tentative.iter().all(|net| net.addr() != *source));
             }
 
-            // Without a source, the question is a probe.
-            let mut reply = Reply::Silence;
+            // Without a source, the question is a probe, which takes its IPv6 address from a starting router.
             if gateway.address.is_ipv4() || !sources.is_empty() {
-                let asked = self.inquiries.ask(index, mac, &sources, gateway.address, timeout, is_down);
-                reply = asked.await.map_err(|error| error.to_string())?;
-            }
-
-            // A check that is down has nothing to lose, and must not miss another one's recovery.
-            let must_listen = is_down && !sources.is_empty();
-            if !may_wait || must_listen || matches!(reply, Reply::Answer) {
-                return Ok(reply);
+                let outcome = ask(index, mac, sources, gateway.address, timeout).await;
+                let outcome = outcome.map_err(|error| error.to_string())?;
+                if !may_wait || outcome.degree().is_none() {
+                    return Ok(outcome);
+                }
             }
 
             let _ = timeout_at((since + TENTATIVE_TIME).into(), links.changed()).await;
         }
     }
+}
+
+/// Asks the gateway once. The engine compares the times of the questions with those of other nodes.
+async fn ask(
+    index: u32,
+    mac: MacAddr,
+    sources: Vec<IpAddr>,
+    gateway: IpAddr,
+    timeout: Duration,
+) -> Result<Outcome, NeighborError> {
+    let inquiry = Inquiry::open(index, mac, sources, gateway).await?;
+    let asked = Instant::now();
+    if inquiry.ask(timeout, true).await? {
+        return Ok(Outcome::Answered(asked.elapsed()));
+    }
+
+    let reason = format!("{gateway}: {}", http::timeout_reason("answer", timeout));
+    Ok(Outcome::Unanswered(reason, asked.elapsed()))
 }
 
 /// The addresses that may ask the gateway, the best one first. Port security may only admit one of those for IPv6.

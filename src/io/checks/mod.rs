@@ -254,7 +254,7 @@ fn spawn(
         loop {
             let outcome = checker.next(&mut schedule).await;
             failures = match outcome {
-                Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::NoProxy(_) | Outcome::Silent(_) => {
+                Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::NoProxy(_) | Outcome::Unanswered(..) => {
                     fall.min(failures + 1)
                 }
                 _ => 0,

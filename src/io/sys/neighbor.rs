@@ -9,16 +9,13 @@
 pub(crate) mod arrivals;
 pub(crate) mod broadcasts;
 pub(crate) mod budget;
-pub(crate) mod gateway;
 mod inquiry;
 pub(crate) mod known;
-mod mark;
 mod packet_socket;
 mod proxy_arp;
 pub(crate) mod source;
 
-pub(crate) use inquiry::answers;
-pub(crate) use mark::Asker;
+pub(crate) use inquiry::{Inquiry, answers};
 
 use super::{netlink, sysctl};
 use crate::engine::acks::Question;
@@ -28,7 +25,6 @@ use haclusterd_proto::arp::{self, Operation};
 use haclusterd_proto::ethernet::{BadFrame, Header};
 use haclusterd_proto::ndp::{self, Kind as NdpKind};
 use ipnet::IpNet;
-use mark::Mark;
 use packet_socket::PacketSocket;
 use proxy_arp::Proxies;
 use rustix::io::Errno;
@@ -97,9 +93,6 @@ pub trait Ears: Send + Sync {
 
     /// `peer`, which is at `mac`, asked where the watched address `wanted` is.
     fn question(&self, _wanted: IpAddr, _peer: IpAddr, _mac: MacAddr) {}
-
-    /// Names the sender of that question or probe. It is not called for a question without a mark.
-    fn asker(&self, _asker: Asker) {}
 }
 
 /// A closure only receives claims.
@@ -258,19 +251,19 @@ impl Neighbor {
         let (mut arp, mut ndp) = (Vec::new(), Vec::new());
         for question in questions {
             let frames = if question.to.is_ipv4() { &mut arp } else { &mut ndp };
-            frames.extend(self.prepare(question, Mark::NONE));
+            frames.extend(self.prepare(question));
         }
         budget::note_sent(self.ifindex, questions.len());
         send_all(&self.arp, &arp) + send_all(&self.ndp, &ndp)
     }
 
-    fn send_question(&self, question: &Question, mark: Mark) -> Result<(), NeighborError> {
+    fn send_question(&self, question: &Question) -> Result<(), NeighborError> {
         let socket = if question.to.is_ipv4() { &self.arp } else { &self.ndp };
-        self.prepare(question, mark).map_or(Ok(()), |frame| self.send(socket, &frame))
+        self.prepare(question).map_or(Ok(()), |frame| self.send(socket, &frame))
     }
 
     /// Notes a broadcast, and returns the frame. `None`: the addresses are not of the same family.
-    fn prepare(&self, question: &Question, mark: Mark) -> Option<Vec<u8>> {
+    fn prepare(&self, question: &Question) -> Option<Vec<u8>> {
         if question.mac.is_none() {
             broadcasts::note(self.ifindex, question.to);
         }
@@ -279,10 +272,10 @@ impl Neighbor {
             (IpAddr::V4(from), IpAddr::V4(to)) => {
                 let to_all = || arp::Repr::request(self.mac, from, to);
                 let to_one = |mac| arp::Repr::request_to(mac, self.mac, from, to);
-                Some(mark.arp_frame(question.mac.map_or_else(to_all, to_one)))
+                Some(question.mac.map_or_else(to_all, to_one).emit().to_vec())
             }
             (IpAddr::V6(from), IpAddr::V6(to)) => {
-                Some(mark.ndp_frame(ndp::Repr::question(self.mac, from, to, question.mac)))
+                Some(ndp::Repr::question(self.mac, from, to, question.mac).emit())
             }
             _ => None,
         }
@@ -290,14 +283,9 @@ impl Neighbor {
 
     /// Asks which host uses `addr`, without saying that this host has it.
     pub fn probe(&self, addr: IpAddr) -> Result<(), NeighborError> {
-        self.send_probe(addr, Mark::NONE)
-    }
-
-    /// Only IPv4 has probes with a mark.
-    fn send_probe(&self, addr: IpAddr, mark: Mark) -> Result<(), NeighborError> {
         broadcasts::note(self.ifindex, addr);
         match addr {
-            IpAddr::V4(addr) => self.send(&self.arp, &mark.arp_frame(arp::Repr::probe(self.mac, addr))),
+            IpAddr::V4(addr) => self.send(&self.arp, &arp::Repr::probe(self.mac, addr).emit()),
             IpAddr::V6(addr) => self.send(&self.ndp, &ndp::Repr::probe(self.mac, addr).emit()),
         }
     }
@@ -394,9 +382,6 @@ impl Reader {
                 kind != ClaimKind::Probe && !self.ears.trusts(mac) && self.test_for_proxy(mac, addr);
             let kind = if is_proxy { ClaimKind::Proxy } else { kind };
             self.ears.claim(Claim { addr, mac, ifindex: self.ifindex, kind });
-            if kind == ClaimKind::Probe {
-                self.report_mark(frame, kind);
-            }
         } else if kind != ClaimKind::Probe && !matches!(second, SecondAddress::AsksFor(_)) {
             let claimed = locked(&self.proxies).answered(mac, addr);
             if let Some(first) = claimed.first() {
@@ -414,16 +399,8 @@ impl Reader {
             }
             SecondAddress::AsksFor(wanted) if watched.contains(&wanted) => {
                 self.ears.question(wanted, addr, mac);
-                self.report_mark(frame, kind);
             }
             _ => {}
-        }
-    }
-
-    fn report_mark(&self, question: &[u8], kind: ClaimKind) {
-        match Asker::of(question) {
-            Asker::Unknown if kind != ClaimKind::Probe => {}
-            asker => self.ears.asker(asker),
         }
     }
 }

@@ -171,6 +171,7 @@ impl Names {
             Input::Names(names) => format!("{} members in the cluster document", names.len()),
             Input::NewWitnesses(nodes) => format!("{} witnesses have joined lately", nodes.len()),
             Input::Unwritable(nodes) => format!("{} nodes cannot store their state", nodes.len()),
+            Input::Level(node, level) => format!("{} has level {level}", self.node(*node)),
             Input::TooOld(nodes) => format!("{} nodes are refused as too old", nodes.len()),
             Input::Abstaining(voters) => format!("{} voters were restored from a backup", voters.len()),
             Input::Voters(set) => self.voters(set),
@@ -378,6 +379,8 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Overrule(..) => "overrule",
         Message::Kept(_) => "kept connections",
         Message::Unanswered(_) => "unanswered test",
+        Message::GatewaySilent(_) => "silent gateway",
+        Message::GatewayAnswered(_) => "answer of the gateway",
         Message::Move(_) => "move",
         Message::Silent(_) => "silent",
         Message::Observation(_) => "observation",
@@ -416,11 +419,11 @@ fn outcome(verb: &str, result: &Result<(), String>) -> String {
 
 fn check(name: &str, part: &str, outcome: &Outcome) -> String {
     let result = match outcome {
-        Outcome::Pass => "passes".into(),
+        Outcome::Pass | Outcome::Answered(_) => "passes".into(),
         Outcome::Warn(reason) => format!("warns: {reason}"),
         Outcome::Saturated(reason) => format!("is saturated: {reason}"),
         Outcome::Number(number) => format!("has the number {number}"),
-        Outcome::Fail(reason) | Outcome::Silent(reason) => format!("fails: {reason}"),
+        Outcome::Fail(reason) | Outcome::Unanswered(reason, _) => format!("fails: {reason}"),
         Outcome::Outage(reason, _) | Outcome::NoProxy(reason) => {
             format!("fails, and its service is gone: {reason}")
         }

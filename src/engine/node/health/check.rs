@@ -5,6 +5,7 @@
 //! once.
 
 use super::Trust;
+use super::rounds::Rounds;
 use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outage, Outcome, Subject};
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::{CheckState, MISSING_CHECK};
@@ -35,14 +36,14 @@ pub(super) struct Check {
     pub is_role: bool,
     /// A VIP names the check, but this node has none of that name.
     pub is_missing: bool,
+    /// Only those of a `gateway` check can excuse it.
+    #[serde(skip)] // the model has no such check
+    pub rounds: Rounds,
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
 struct Part {
     counter: u32,
-    /// G11: what `counter` would be if [`Outcome::Silent`] were a success. `None`: the same.
-    #[serde(skip)] // the model has no such result
-    lenient_counter: Option<u32>,
     has_result: bool,
     /// It only counts as passed because of its initial state.
     is_presumed: bool,
@@ -87,6 +88,7 @@ impl Check {
             is_new: false,
             is_role: false,
             is_missing: false,
+            rounds: Rounds::default(),
         }
     }
 
@@ -116,20 +118,18 @@ impl Check {
             return check;
         }
         check.number = self.number;
+        check.rounds = self.rounds;
         for (name, part) in check.config.parts.iter().zip(&mut check.parts) {
             let Some(old) = self.parts.iter().zip(&self.config.parts).find(|(_, n)| *n == name) else {
                 continue;
             };
-            let convert = |counter: u32| {
-                let failures = self.config.max_counter().saturating_sub(counter);
-                if counter >= self.config.rise {
-                    check.config.max_counter().saturating_sub(failures).max(check.config.rise)
-                } else {
-                    counter.min(check.config.rise - 1)
-                }
+            let failures = self.config.max_counter().saturating_sub(old.0.counter);
+            let counter = if old.0.counter >= self.config.rise {
+                check.config.max_counter().saturating_sub(failures).max(check.config.rise)
+            } else {
+                old.0.counter.min(check.config.rise - 1)
             };
-            let (counter, lenient_counter) = (convert(old.0.counter), old.0.lenient_counter.map(convert));
-            *part = Part { counter, lenient_counter, ..old.0.clone() };
+            *part = Part { counter, ..old.0.clone() };
         }
         // A check that still waits for its first results since the start is not new.
         check.is_new &= !check.has_all_results() && (self.is_new || self.has_all_results());
@@ -173,10 +173,9 @@ impl Check {
         self.is_new &= !self.has_all_results();
     }
 
-    /// G11: whether it counts as passed only because another host gets no answer from the gateway either.
+    /// G11: whether it only counts as passed because the gateway may be away for all nodes.
     pub(crate) fn is_excused(&self) -> bool {
-        let is_up = |part: &Part| part.lenient_counter.unwrap_or(part.counter) >= self.config.rise;
-        !self.is_up() && self.parts.iter().all(is_up) && !self.config.reverse
+        !self.is_up() && self.rounds.has_excuse() && !self.config.reverse
     }
 
     pub(crate) fn effect(&self) -> Effect {
@@ -293,7 +292,7 @@ impl Check {
         self.parts.iter().all(|part| part.has_result)
     }
 
-    fn is_up(&self) -> bool {
+    pub(super) fn is_up(&self) -> bool {
         self.parts.iter().all(|part| part.counter >= self.config.rise)
     }
 
@@ -397,20 +396,17 @@ impl Part {
             _ => (outcome.degree().or(self.degree), 0),
         };
 
-        let lenient = if matches!(outcome, Outcome::Silent(_)) { &Outcome::Pass } else { outcome };
-        let lenient_counter = config.count(self.lenient_counter.unwrap_or(self.counter), lenient);
         self.counter = config.count(self.counter, outcome);
-        self.lenient_counter = (lenient_counter != self.counter).then_some(lenient_counter);
 
         self.message = match outcome {
-            Outcome::Pass | Outcome::Number(_) => None,
+            Outcome::Pass | Outcome::Answered(_) | Outcome::Number(_) => None,
             Outcome::Warn(text) => Some(Message { health: Health::Warn, text: text.clone() }),
             Outcome::Saturated(text) => Some(Message { health: Health::Saturated, text: text.clone() }),
             Outcome::Fail(text)
             | Outcome::BadPage(text)
             | Outcome::Outage(text, _)
             | Outcome::NoProxy(text)
-            | Outcome::Silent(text)
+            | Outcome::Unanswered(text, _)
             | Outcome::Certain(text)
             | Outcome::Closing(text) => Some(Message { health: Health::Failed, text: text.clone() }),
         };

@@ -93,6 +93,7 @@ impl Links {
             tracing::info!(node = %link.node.short(), addr = %link.addr, "connected");
             shared.emit(Event::Up { node: link.node, role: link.role, addr: link.addr });
         }
+        shared.emit(Event::Level { node: link.node, level: tls::level_of(&link.connection) });
         Ok(())
     }
 

@@ -170,6 +170,8 @@ impl Peer {
 pub enum Event {
     /// The node is connected. Sent only for the first of its connections.
     Up { node: NodeId, role: Role, addr: SocketAddr },
+    /// The level of a new connection to the node. After a quick restart, that is not its first one.
+    Level { node: NodeId, level: Level },
     /// The last connection to the node has ended.
     Down { node: NodeId, reason: String },
     /// A short message.

@@ -239,7 +239,10 @@ async fn simultaneous_dials_use_the_connection_of_the_smaller_id() {
     .await;
     assert_eq!(dialer(&a, &b), a.id.min(b.id));
     assert_eq!(dialer(&b, &a), a.id.min(b.id));
-    assert!(a.received.try_recv().is_err(), "`Up` is reported once for all connections");
+    while let Ok(event) = a.received.try_recv() {
+        let is_level = matches!(event, Event::Level { level: Level::OLDEST, .. });
+        assert!(is_level, "`Up` is reported once for all connections: {event:?}");
+    }
 }
 
 #[tokio::test]

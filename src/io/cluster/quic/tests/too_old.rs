@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 const REASON: &str = "upgrade this node to 0.6.0 first";
 
-/// The next set of refused nodes. No other event may come before it.
+/// The next set of refused nodes. Only levels may come before it.
 async fn next_set(node: &mut Node) -> Vec<NodeId> {
-    match node.wait_for("an event", Some).await {
+    match node.wait_for("an event", |event| (!matches!(event, Event::Level { .. })).then_some(event)).await {
         Event::TooOld(nodes) => nodes.into_iter().collect(),
         other => panic!("{other:?}"),
     }
