@@ -22,9 +22,7 @@ part() { /usr/bin/python3 -c "import sys, yaml; print(yaml.safe_load(sys.stdin)$
 part '["write_files"][-1]["content"]' | shellcheck -
 part '["bootcmd"][0]' | shellcheck --shell sh -
 # units-haproxy.sh tests the module's drop-in.
-for index in 0 1; do
-    part "['write_files'][$index]['content'].strip()" | diff - <(grep -v '^#' deploy/cloud/aws/host/wait-for-cloud.conf)
-done
+part "['write_files'][0]['content'].strip()" | diff - <(grep -v '^#' deploy/cloud/aws/host/wait-for-cloud.conf)
 
 place=$(mktemp -d)
 trap 'rm -r "$place"' EXIT

@@ -82,17 +82,14 @@ move_back() {
     wait_for is_served_by lb1
 }
 
-say "A restart of the daemon hands the VIP over if HAProxy restarts with it"
-# HAProxy's job lasts until the daemon has ended, and its process too. So no failed check moves the VIP.
-write /wait-for-daemon "while [ -e /proc/$(property haclusterd MainPID) ]; do sleep 0.05; done"
-write /etc/systemd/system/haproxy.service.d/own.conf $'[Service]\nExecStop=/bin/sh /wait-for-daemon'
-run systemctl daemon-reload
+say "A restart of HAProxy or of the daemon alone hands nothing over"
+run systemctl restart haproxy
+run journalctl --boot --unit haclusterd-handover@haproxy --grep 'its VIPs stay'
+move_back
 before=$(term)
-run systemctl restart haproxy haclusterd
+run systemctl restart haclusterd
 wait_for has_verdict
-[ "$(term)" != "$before" ] || fail "the VIP has stayed"
-run journalctl --unit haclusterd --grep 'haproxy.service, so this restart hands the VIPs over'
-rm "$host/root/etc/systemd/system/haproxy.service.d/own.conf"
+[ "$(term)" = "$before" ] || fail "the restart has moved the VIP"
 
 # finishes_request_during COMMAND...: the command hands the VIP over, and lb1 still answers an open request.
 finishes_request_during() {
@@ -103,69 +100,15 @@ finishes_request_during() {
     wait $!
 }
 
-# shuts_down_with HOOK NAMES: with this script as the hook, a shutdown finishes a request, and notes these stops.
-shuts_down_with() {
-    write /hook "$1"
-    run systemctl daemon-reload
+say "A restart of both units finishes a request"
+for both in 'haclusterd haproxy' 'haproxy haclusterd'; do
     move_back
-    stops_in_order "$2" finishes_request_during shut_down
-    boot
-    expect haclusterd
-}
-
-say "At shutdown, a hook can stop a service in the daemon's After=, at once or after the handover"
-write /hook true
-add_stop_hook 'sh /hook'
-add_service app After=links.service 'echo app >>/var/stops'
-write "$drop_ins/order.conf" $'[Unit]\nAfter=app.service'
-# In these cases, nothing else keeps the host running until the daemon has ended.
-add_service last Before=network-online.target 'while systemctl list-jobs | grep -qF haclusterd.service; do sleep 0.1; done'
-shuts_down_with 'systemctl stop app' 'app hook'
-shuts_down_with 'while grep -qsx core /proc/*/task/*/comm; do sleep 0.1; done; sleep 0.5; systemctl stop app' 'app hook'
-
-say "A hook can also disable that service, or wait until HAProxy stops"
-shuts_down_with 'while systemctl is-active --quiet haproxy; do sleep 0.1; done' 'hook app'
-for command in 'disable --now app' 'disable app --now' "stop 'app.*'"; do
-    shuts_down_with "systemctl $command" 'app hook'
-    run systemctl enable --now app
+    # shellcheck disable=SC2086 # Two units.
+    finishes_request_during run systemctl restart $both
 done
 
-say "That service may be HAProxy's backend, so it outlasts a hook that stops another one"
-add_service worker '' 'sleep 0.5; echo worker >>/var/stops'
-shuts_down_with 'systemctl stop worker; sleep 0.5' 'worker hook app'
-run systemctl disable --now worker
-
-say "It can stop a service that only waits for the daemon through the network's target, also together with HAProxy"
-run systemctl disable --now app
-add_service router $'Before=network-online.target\nAfter=links.service' 'echo router >>/var/stops'
-shuts_down_with 'systemctl stop haproxy; systemctl stop router' 'router hook'
-shuts_down_with 'systemctl stop haproxy router' 'router hook'
-run systemctl disable --now router
-
-say "After the handover, it can stop a service that waits for the daemon through nginx"
-write /etc/systemd/system/nginx.service $'[Service]\nRemainAfterExit=yes\nExecStart=true'
-run systemctl daemon-reload
-add_service php $'Before=nginx.service\nWants=nginx.service' 'echo php >>/var/stops'
-shuts_down_with 'while systemctl is-active --quiet haproxy; do sleep 0.1; done; systemctl stop php' 'php hook'
-run systemctl disable --now php
-run systemctl stop nginx
-rm "$host/root/etc/systemd/system/nginx.service"
-run systemctl enable --now app
-
-say "A site's own ExecStopPost= can stop it too"
-write "$drop_ins/post.conf" $'[Service]\nExecStopPost=/bin/sh -c "systemctl stop app && echo post >>/var/stops"'
-shuts_down_with true 'hook app post'
-rm "$host/root$drop_ins/post.conf"
-run systemctl disable last
-
-say "That service and the network wait for a slow hook that stops nothing on this host"
+add_stop_hook 'sleep 1.5'
 add_network
-shuts_down_with 'sleep 1.5' 'hook app network'
-write /ssh 'sleep 1.5'
-shuts_down_with 'sh /ssh 10.0.0.12 systemctl stop app' 'hook app network'
-run systemctl disable --now app
-rm "$host/root$drop_ins/order.conf"
-
 for order in '' After=haclusterd.service; do
     say "A shutdown hands the VIP over before HAProxy stops, and waits for a hook${order:+, also with $order}"
     write /etc/systemd/system/haproxy.service.d/own.conf $'[Unit]\n'"$order"
@@ -176,19 +119,9 @@ for order in '' After=haclusterd.service; do
     expect haclusterd
 done
 
-say "Restart= starts nothing if the daemon ends long before its turn"
-write "$drop_ins/start.conf" $'[Service]\nExecStartPre=/bin/sh -c "echo start >>/var/stops"'
-move_back
-write /wait-for-daemon "while [ -e /proc/$(property haclusterd MainPID) ]; do sleep 0.05; done"
-add_service between $'After=haclusterd.service network-online.target\nBefore=haproxy.service' \
-    'sh /wait-for-daemon; sleep 1; echo between >>/var/stops'
-stops_in_order 'hook between network' shut_down
-rm "$host/root"/etc/systemd/system/{{,multi-user.target.wants/}between.service,haproxy.service.d/own.conf}
-boot
-expect haclusterd
-
-say "With the recipe's drop-in, a restart of both units finishes a request, and so does a shutdown"
-write "$drop_ins/order.conf" "$(sed -n '/^## HAProxy$/,/^## /p' "$source/docs/guide/recipes.md" | grep -A 1 -Fx '[Unit]')"
+say "With the daemon ordered after HAProxy, a restart of both units finishes a request, and so does a shutdown"
+rm "$host/root/etc/systemd/system/haproxy.service.d/own.conf"
+write "$drop_ins/order.conf" $'[Unit]\nAfter=haproxy.service'
 run systemctl daemon-reload
 move_back
 finishes_request_during run systemctl restart haclusterd haproxy
@@ -203,10 +136,7 @@ now_ms() { echo $((${EPOCHREALTIME/./} / 1000)); }
 answers_at_own_address() { ip netns exec client curl --silent --noproxy '*' --max-time 2 "http://10.0.0.1${host#lb}/" >/dev/null; }
 
 add_wait_for_cloud() {
-    local unit
-    for unit in haclusterd haclusterd-handover; do
-        write "/etc/systemd/system/$unit.service.d/wait-for-cloud.conf" "$(cat "$source/deploy/cloud/aws/host/wait-for-cloud.conf")"
-    done
+    write /etc/systemd/system/haclusterd-handover@.service.d/wait-for-cloud.conf "$(cat "$source/deploy/cloud/aws/host/wait-for-cloud.conf")"
     run systemctl daemon-reload
 }
 
@@ -232,7 +162,7 @@ say "The drop-in for clouds delays no restart or stop"
 on_both add_wait_for_cloud
 for command in restart stop; do
     began=$(now_ms)
-    run systemctl "$command" haclusterd haclusterd-handover
+    run systemctl "$command" haclusterd haproxy
     (($(now_ms) - began < 10000)) || fail "$command has waited"
 done
 
@@ -249,7 +179,7 @@ expect haclusterd
 say "So does nginx"
 on lb2 configure_nginx 10.0.0.12
 on lb2 run systemctl start nginx
-# Outside its unit, HAProxy still passes the check, but haclusterd-handover.service does nothing.
+# Outside its unit, HAProxy still passes the check, but has no unit for the handover.
 on lb2 run systemctl stop haproxy
 on lb2 run systemd-run --property DefaultDependencies=no haproxy -W -f /etc/haproxy/haproxy.cfg
 run haclusterd clear-failures

@@ -221,6 +221,7 @@ on_both write /etc/keepalived/keepalived.conf "global_defs {
 }
 vrrp_instance VI_1 {
     notify_fault /bin/true
+    notify_stop \"/bin/touch /var/notified\"
     interface eth0
     virtual_router_id 51
     version 3
@@ -252,7 +253,12 @@ say "After migrate"
 on lb1 run haclusterd migrate --hosts 2
 on lb2 paste_line
 on_both expect keepalived
+# As a proxy that starts after the daemon, this has the VIPs handed over before the daemon's turn.
+add_service early After=keepalived.service 'haclusterd hand-over'
+rm -f "$host/root/var/notified"
 reboot_to keepalived
+[ -e "$host/root/var/notified" ] || fail "notify_stop must run after an early handover"
+run systemctl disable --now early
 
 say "After migrate --finish, and an upgrade"
 on_both run haclusterd migrate --finish --yes
@@ -343,31 +349,24 @@ boot
 expect haclusterd
 run systemctl is-active haproxy
 
-say "The unit for the handover only ends the daemon at shutdown"
-pid=$(property haclusterd MainPID)
-run systemctl restart haclusterd-handover
-[ "$(property haclusterd MainPID)" = "$pid" ] || fail "the daemon has ended"
+say "The unit for the handover does nothing while the daemon keeps running"
+wait_for owns_vip
+run systemctl restart haproxy
+run systemctl is-active haclusterd-handover@haproxy
+run journalctl --boot --unit haclusterd-handover@haproxy --grep 'its VIPs stay'
+owns_vip || fail "the VIP must stay"
 
-say "At shutdown, a site's own commands still reach the daemon, and HAProxy stops after the handover"
+say "At shutdown, HAProxy stops after the handover, and a site's own commands still reach the daemon"
 write $drop_ins/stop.conf $'[Service]\nExecStop=/bin/sh -c "haclusterd members && echo drop-in >>/var/stops"'
-# This one is slow: it lasts until the unit for the handover waits for something.
-add_service drain After=multi-user.target \
-    'while systemctl is-active haclusterd; do grep -qsx sleep /proc/*/comm && echo drain >>/var/stops && break; done'
-# This one can only stop after HAProxy, so the handover must not wait for it.
-add_service between $'After=haclusterd.service\nBefore=haproxy.service' true
-stops_in_order 'drain drop-in proxy hook' shut_down
-boot
-
-say "A site's own ExecStop= can stop HAProxy"
-add_service drain '' true
-write $drop_ins/stop.conf $'[Service]\nExecStop=/bin/sh -c "systemctl stop haproxy && echo drop-in >>/var/stops"'
+run sed -i 's/systemctl stop haproxy/while systemctl is-active haclusterd; do sleep 0.1; done; sleep 1/' /etc/haclusterd/haclusterd.toml
+run haclusterd reload
 run systemctl daemon-reload
-stops_in_order 'drop-in hook' shut_down
+stops_in_order 'proxy drop-in hook' shut_down
 boot
 
 say "A purge only removes the package's drop-in"
 run dpkg --purge haclusterd
 [ ! -e "$host/root$written" ] || fail "$written must be removed"
 run test -e $drop_ins/override.conf
-[ "$(property haclusterd-handover ActiveState)" = inactive ] || fail "haclusterd-handover.service must be stopped"
+[ "$(property haclusterd-handover@haproxy ActiveState)" = inactive ] || fail "the unit for the handover must be stopped"
 say "All checks passed in $SECONDS s."

@@ -27,12 +27,10 @@ runcmd:
   - systemctl daemon-reload
 write_files:
   # At shutdown, the proxy keeps serving for 10 s while the cloud moves the address. See docs/guide/cloud.md.
-  - path: /etc/systemd/system/haclusterd.service.d/wait-for-cloud.conf
-    content: &wait |
+  - path: /etc/systemd/system/haclusterd-handover@.service.d/wait-for-cloud.conf
+    content: |
       [Service]
-      ExecStopPost=-+/bin/sh -c '[ "$$(systemctl is-system-running)" != stopping ] || systemctl is-active --quiet haclusterd || sleep 10'
-  - path: /etc/systemd/system/haclusterd-handover.service.d/wait-for-cloud.conf
-    content: *wait
+      ExecStopPost=-/bin/sh -c '[ "$$(systemctl is-system-running)" != stopping ] || sleep 10'
   - path: /var/lib/cloud/scripts/per-boot/haclusterd
     permissions: "0755"
     content: |

@@ -13,7 +13,7 @@ put_in() { install -D -m 644 -t "$root/$1" "${@:2}"; }
 put_as() { install -D -m 644 "$2" "$root/$1"; }
 
 install -D "$binary" "$root/usr/sbin/haclusterd"
-put_in usr/lib/systemd/system deploy/haclusterd{,-handover,-nginx}.service
+put_in usr/lib/systemd/system deploy/haclusterd{,-handover@,-nginx}.service
 for proxy in nginx haproxy openresty angie; do
     put_as usr/lib/systemd/system/$proxy.service.d/haclusterd.conf deploy/nginx-wants-haclusterd.conf
 done

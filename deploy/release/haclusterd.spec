@@ -25,6 +25,10 @@ systemd-sysusers haclusterd.conf
 [ "$1" != 1 ] || systemctl --quiet --no-reload enable haclusterd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
+    # A proxy that already runs does not start what its new drop-in wants.
+    for proxy in nginx haproxy openresty angie; do
+        ! systemctl is-active --quiet $proxy || systemctl start haclusterd-handover@$proxy || true
+    done
     # The running daemon may only end if the new program can start with its files.
     pid=$(systemctl show --value --property MainPID haclusterd.service) || pid=0
     if [ "${pid:-0}" != 0 ] && ! /usr/sbin/haclusterd check --daemon "$pid"; then
@@ -38,7 +42,7 @@ fi
 %preun
 if [ "$1" = 0 ]; then
     systemctl --quiet --no-reload disable haclusterd
-    [ ! -d /run/systemd/system ] || systemctl stop haclusterd haclusterd-handover
+    [ ! -d /run/systemd/system ] || systemctl stop haclusterd 'haclusterd-handover@*'
 fi
 
 %files

@@ -82,6 +82,8 @@ pub enum Request {
     },
     /// Asks whether the last request on this node to change the cluster settings has changed nothing, and no version has followed.
     WasUnchanged,
+    /// If systemd is about to stop or restart the daemon, hand the VIPs over now. The answer comes once their connections have ended.
+    HandOver,
 }
 
 impl Request {
@@ -90,7 +92,7 @@ impl Request {
     pub fn needs_root(&self) -> bool {
         match self {
             Request::On { request, .. } | Request::Forced(request) => request.needs_root(),
-            _ => self.command().is_some() || *self == Request::Config,
+            _ => self.command().is_some() || matches!(self, Request::Config | Request::HandOver),
         }
     }
 
@@ -104,7 +106,7 @@ impl Request {
     }
 
     /// The command that an operator runs for this, for example `remove lb3`. `None` for a request that changes
-    /// nothing.
+    /// nothing, or that only a unit sends.
     #[must_use]
     pub fn command(&self) -> Option<String> {
         let flag = |is_set: bool, flag| if is_set { flag } else { "" };
@@ -116,6 +118,7 @@ impl Request {
             | Request::Owners
             | Request::Outages
             | Request::WasUnchanged
+            | Request::HandOver
             | Request::Ranking { .. }
             | Request::Config => {
                 return None;

@@ -271,6 +271,10 @@ Exit codes:
     // `haclusterd-nginx.service` runs this before they start.
     #[command(hide = true)]
     PrepareNginx,
+    /// If systemd is about to stop or restart the daemon, hand the VIPs over, and wait for their connections.
+    // `haclusterd-handover@.service` runs this before a proxy stops.
+    #[command(hide = true)]
+    HandOver,
     #[command(hide = true)]
     Completions(packaging::Completions),
     #[command(hide = true)]
@@ -403,6 +407,7 @@ pub fn main() -> u8 {
         Command::Reload(force) => orders::reload(force, &paths.socket),
         Command::Metrics => metrics(&paths),
         Command::PrepareNginx => prepare_nginx(&paths),
+        Command::HandOver => orders::hand_over(&paths.socket),
         Command::Completions(args) => packaging::completions(&args),
         Command::Man(args) => packaging::man(&args),
         Command::Explain(args) => explain::run(&args, &paths.socket),

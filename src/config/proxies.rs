@@ -8,8 +8,6 @@
 //! | Which ports count? | `ignores_nginx`, `proxied_vips` | nginx; `is_proxy` on port 80 |
 //! | Is a failed check an outage? | `checks::subject`, `outage.rs` | six names; ports 80 and 443 |
 //! | Does it need time to start? | `Config::start_time` | the kind of check; at boot, `is_proxy` |
-//! | Hand over at a restart? | `proxy_units::is_checked` | four names, `is_proxy` |
-//! | Hand over at shutdown? | `haclusterd-handover.service` | three names |
 
 use super::{Config, Vip};
 use haclusterd_proto::service::Target;

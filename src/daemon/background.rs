@@ -10,6 +10,7 @@ use super::cluster::directory::Directory;
 use super::cluster::own_address::OwnAddress;
 use super::cluster::{joins, remote, reunion, tokens};
 use super::control::api::{Change, ChangeSender, ControlApi};
+use super::control::handover;
 use super::control::new_key::NewKeys;
 use super::core::executor::Work;
 use super::core::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore};
@@ -18,7 +19,6 @@ use super::handles::Handles;
 use super::keepalived::dumps::Dumps;
 use super::keepalived::{AS_KEEPALIVED, migration};
 use super::options::{End, Options};
-use super::proxy_units;
 use super::report::alerts::{Alerts, Receivers};
 use super::report::command_log::CommandLog;
 use super::report::offers::OwnOffer;
@@ -177,6 +177,7 @@ async fn connect(
     let outbox = Arc::new(transport.clone());
     let gossip = Arc::new(Gossip::start(settings, outbox, keys, gossip_messages, report).await?);
     let node = Handles {
+        has_handed_over: false.into(),
         name: start.config.node.name.clone(),
         identity: start.identity.clone(),
         core,
@@ -454,7 +455,9 @@ impl Background {
     }
 
     fn notify(&mut self, change: Box<StateChange>) {
-        if change.part != HookState::Stop || self.end() != End::Continued {
+        // After an early handover, the hooks get `stop` before the signal says how the daemon ends.
+        let has_handed_over = self.node.has_handed_over.load(Ordering::Relaxed);
+        if change.part != HookState::Stop || has_handed_over || self.end() != End::Continued {
             self.active.workers().notify(change);
         }
     }
@@ -474,19 +477,16 @@ impl Background {
         }
     }
 
-    /// A restart that must wait for another unit, or that includes a checked proxy, hands the VIPs over, unless one
+    /// A restart that must wait for another unit, or that includes a proxy, hands the VIPs over, unless one
     /// of them would have no owner.
     async fn terminate(&mut self) {
-        let checks = &self.active.config().checks;
-        let restart = systemd::restart_with(|service| proxy_units::is_checked(service, checks)).await;
-        let awaited = match restart {
+        let awaited = match systemd::restart().await {
             None => return self.stop(),
             Some(systemd::Restart::AtOnce) => return self.restart(),
             Some(systemd::Restart::After(unit)) => unit,
         };
 
-        let vips = self.status.snapshot().await.map(|snapshot| snapshot.vips).unwrap_or_default();
-        if vips.iter().any(|vip| vip.owner.as_ref() == Some(&self.node.name) && vip.next_owner.is_none()) {
+        if handover::has_vip_without_successor(&self.status).await {
             return self.restart();
         }
 

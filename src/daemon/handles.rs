@@ -9,6 +9,7 @@ use crate::io::cluster::gossip::Gossip;
 use crate::io::cluster::identity::Identity;
 use crate::io::cluster::quic::Transport;
 use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
 /// This node's identity, and its ways to the engine, the other nodes and the disk.
@@ -23,4 +24,6 @@ pub(super) struct Handles {
     pub events: Arc<Events>,
     pub state_dir: PathBuf,
     pub writer: StateWriter,
+    /// `haclusterd hand-over` has found that systemd is about to end the daemon.
+    pub has_handed_over: AtomicBool,
 }

@@ -35,7 +35,6 @@ pub(crate) mod failure;
 mod handles;
 pub(crate) mod keepalived;
 mod options;
-mod proxy_units;
 pub(crate) mod report;
 pub(crate) mod settings;
 pub(crate) mod start;
@@ -115,7 +114,6 @@ pub(crate) fn run(options: Options) -> Result<End, DaemonError> {
             background,
             unreadable: start.unreadable.clone(),
         };
-        // `haclusterd-handover.service` waits for the end of the thread with this name.
         let thread = std::thread::Builder::new()
             .name("core".into())
             .spawn(move || core::thread::run(args, inbox, ready, end_sender))?;

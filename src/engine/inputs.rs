@@ -163,6 +163,7 @@ impl Engine {
                 self.routers.iter_mut().for_each(|router| router.note_stall(now));
             }
             Input::Restart => self.shutdown(false, now),
+            Input::HandOver => self.hand_over(now),
         }
     }
 

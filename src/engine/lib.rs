@@ -205,6 +205,7 @@ impl Engine {
         self.vips.mark(self.outbox.slices.next(matches!(input, Input::Deadline), now));
         self.apply_input(input, now);
         self.review_standby(now);
+        self.expire_handover(now);
         self.refresh(now);
         if self.vips.are_all_due() || self.outbox.due.is_regular_advert_due(now) {
             self.propose_voters(now);
@@ -270,6 +271,7 @@ impl Engine {
             self.standby_trial.as_ref().map(|trial| trial.review_at),
             self.routers.deadline(&self.vips),
             self.shutdown_deadline(now),
+            self.handover_deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }

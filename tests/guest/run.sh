@@ -65,7 +65,7 @@ blocklist() {
 boot_guest() {
     local deploy=$tests/../deploy units=files/usr/lib/systemd/system
     install -D --strip "$binary" files/usr/sbin/haclusterd
-    install -D -m 644 -t $units "$deploy"/haclusterd{,-handover,-nginx}.service
+    install -D -m 644 -t $units "$deploy"/haclusterd{,-handover@,-nginx}.service
     install -D -m 644 "$deploy/nginx-wants-haclusterd.conf" $units/nginx.service.d/haclusterd.conf
     mkdir -p files/etc/nginx
     nginx_conf lb1 /run/nginx.pid >files/etc/nginx/nginx.conf

@@ -25,6 +25,7 @@ mod failbacks;
 mod firewalls;
 mod forgetting;
 mod gateways;
+mod handovers;
 mod hostile;
 mod kept_connections;
 mod kernel_faults;

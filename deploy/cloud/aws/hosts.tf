@@ -33,8 +33,8 @@ locals {
         permissions = "0644"
         content     = local.files[name]
       }],
-      [for unit in ["haclusterd", "haclusterd-handover"] : {
-        path        = "/etc/systemd/system/${unit}.service.d/wait-for-cloud.conf"
+      [{
+        path        = "/etc/systemd/system/haclusterd-handover@.service.d/wait-for-cloud.conf"
         permissions = "0644"
         content     = local.files["wait-for-cloud.conf"]
       }],

@@ -269,6 +269,19 @@ fn wait_for_connections(
     }
 }
 
+/// A daemon that does not run, or ends meanwhile, has nothing to hand over. One that hangs must not delay the proxy for long.
+pub(in crate::cli) fn hand_over(socket: &Path) -> u8 {
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    match control::ask(socket, &Request::HandOver, TIMEOUT) {
+        Ok(Response::Done(text)) => print::text(&format!("{text}\n")),
+        Ok(Response::Error(why)) => return fail(&why),
+        Ok(_) => return fail(&"unexpected answer"),
+        Err(error) => print::text(&format!("nothing to wait for: {error}\n")),
+    }
+    0
+}
+
 /// Says how the wait ends, because some connections never end by themselves.
 fn explain_wait(node: &str, socket: &Path) {
     let mut note = "note: connections that are still open after the VIP's `finish` are reset".to_owned();

@@ -1,6 +1,6 @@
 //! Routes the requests from the control socket and from other nodes to the parts that answer them.
 
-use super::{new_key, node_commands};
+use super::{handover, new_key, node_commands};
 use crate::daemon::cluster::remote::{self, Remote};
 use crate::daemon::cluster::tokens;
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
@@ -83,6 +83,7 @@ impl ControlApi {
             Request::Leave => node_commands::leave(&self.node, &self.status, self.end.clone())
                 .await
                 .map_or_else(Response::Error, Response::Done),
+            Request::HandOver => Response::Done(handover::run(&self.node, &self.status).await.into()),
             Request::Voters(request) => {
                 let result = self.node.core.ask_for_result(|answer| ToCore::Voters(request, answer)).await;
                 result.map_or_else(Response::Error, Response::Done)

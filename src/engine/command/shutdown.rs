@@ -16,8 +16,35 @@ const MAX_FINISH_TIME: Duration = Duration::from_secs(8);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node that leaves the cluster gives gossip this long to spread its last record.
 const LEAVE_GOSSIP_DELAY: Duration = Duration::from_millis(500);
+/// If no stop follows a handover within this time, the node takes VIPs again. systemd gives the proxy 90 s to stop first.
+const HANDOVER_TIME: Duration = Duration::from_secs(120);
 
 impl Engine {
+    /// Gives the VIPs away as a stop does, but keeps running.
+    pub(crate) fn hand_over(&mut self, now: Instant) {
+        if !self.node.is_handing_over() {
+            self.node.hands_over_since = Some(now);
+            self.outbox.info(Notice::HandingOver, now);
+            self.outbox.due.members_must_know();
+        }
+    }
+
+    /// Ends a handover whose stop was canceled.
+    pub(crate) fn expire_handover(&mut self, now: Instant) {
+        if self.handover_deadline().is_some_and(|end| end <= now) {
+            self.node.hands_over_since = None;
+            self.outbox.info(Notice::NotStopped, now);
+            self.vips.mark_all();
+        }
+    }
+
+    pub(crate) fn handover_deadline(&self) -> Option<Instant> {
+        if self.node.is_stopping() {
+            return None;
+        }
+        Some(self.node.hands_over_since? + HANDOVER_TIME)
+    }
+
     /// Like [`Engine::shutdown`], if no next incarnation is expected.
     pub(crate) fn stop(&mut self, leave: bool, now: Instant) {
         // A copied host must not give the original's vote away.

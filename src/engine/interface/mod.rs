@@ -343,6 +343,8 @@ pub enum Input {
     /// Exit at once and leave the VIPs in the kernel for the next incarnation (graceful restart). If the lease is too short for that,
     /// this is the same as `Shutdown` without `leave`.
     Restart,
+    /// Hand the VIPs over as for `Shutdown`, which is about to follow. If it does not, the node takes VIPs again after two minutes.
+    HandOver,
     /// The engine is called more than [`Timers::lateness`] too late. This comes before all inputs that have waited.
     Stalled {
         /// How much too late.

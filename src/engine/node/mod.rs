@@ -46,6 +46,9 @@ pub(crate) struct Node {
     pub standby: bool,
     /// `None`: this node is not stopping.
     pub shutdown: Option<ShutdownPhase>,
+    /// When [`Input::HandOver`](crate::Input::HandOver) came. `None`: it is not in force.
+    #[serde(skip)] // to the protocol, it is like standby
+    pub hands_over_since: Option<Instant>,
     /// When a stop began for which this node may yield its vote (F2). `None`: it runs, or only restarts.
     pub yields_since: Option<Instant>,
     /// Whether this host can serve VIPs: checks, fence and earlier failures.
@@ -82,6 +85,7 @@ impl Node {
             resumed: false,
             standby: config.standby,
             shutdown: None,
+            hands_over_since: None,
             yields_since: None,
             health: LocalHealth::new(&config, now),
             host: Host::default(),
@@ -116,6 +120,11 @@ impl Node {
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.shutdown.is_some()
+    }
+
+    /// Whether this node gives its VIPs away because it stops, or is about to.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.is_stopping() || self.hands_over_since.is_some()
     }
 
     /// Whether this node has handed over its VIPs for the last time.

@@ -26,6 +26,10 @@ pub(crate) enum Notice {
     Restarting,
     #[error("restarted; this node keeps its VIPs")]
     Restarted,
+    #[error("handing the VIPs over, because the proxy stops together with the daemon")]
+    HandingOver,
+    #[error("the daemon was not stopped after all, so this node takes VIPs again")]
+    NotStopped,
     #[error("stopping")]
     Stopping,
     #[error("leaving the cluster")]

@@ -54,7 +54,7 @@ impl Vip {
             return;
         }
         let (node, old) = (view.node, &self.balancing);
-        let draining = node.host.is_real_server(self.id()) && (node.standby || node.is_stopping());
+        let draining = node.host.is_real_server(self.id()) && (node.standby || node.is_handing_over());
         let draining_since = draining.then(|| old.draining_since.unwrap_or(view.now));
         let own_problem = reason::text(&self.problem(view));
         let servers = node_servers(self.id(), &self.rank_now(view), &self.fitness(view), &own_problem, view);

@@ -23,7 +23,7 @@ impl Vip {
         let attempt = u64::from(self.candidacy.failures());
         let jitter = Duration::from_millis(jitter_ms(self.id(), view.me(), attempt, 10));
         // The lease of a removed VIP must only end with the first advert that lacks it: see `removal`.
-        let awaits_configuration = self.is_displaced() && !view.node.is_stopping();
+        let awaits_configuration = self.is_displaced() && !view.node.is_handing_over();
         Conditions {
             may_request_at: rank.and_then(|rank| self.may_request_at(rank, view)),
             ineligible: self.ineligible(view),
@@ -66,7 +66,7 @@ impl Vip {
         if view.election.voters.is_removed(view.me()) {
             return Some(Ineligible::Removed);
         }
-        if view.node.is_stopping() {
+        if view.node.is_handing_over() {
             return Some(Ineligible::Stopping);
         }
         if view.node.standby {
@@ -222,7 +222,7 @@ impl Vip {
 
     /// How urgently this node needs to know which hosts answer for the VIP.
     pub(super) fn probe_need(&self, view: &View) -> Need {
-        let is_leaving = view.node.is_stopping() || view.election.voters.is_removed(view.me());
+        let is_leaving = view.node.is_handing_over() || view.election.voters.is_removed(view.me());
         if is_leaving || self.interface().is_err() || Decider::of(view) == Decider::Nobody {
             return Need::None;
         }

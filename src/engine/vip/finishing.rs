@@ -174,8 +174,8 @@ impl Finishing {
 
 /// From when on connections are reset between two requests. `None`: this node does not stop.
 fn idle_reset_at(view: &View) -> Option<Instant> {
-    match view.node.shutdown {
-        Some(ShutdownPhase::Stopping { since }) => Some(since + SHUTDOWN_LIMIT),
+    match (view.node.hands_over_since, &view.node.shutdown) {
+        (Some(since), _) | (None, &Some(ShutdownPhase::Stopping { since })) => Some(since + SHUTDOWN_LIMIT),
         _ => None,
     }
 }
@@ -371,7 +371,7 @@ impl Leftovers {
         if is_too_late
             || are_dead
             || conditions.has_lost_role
-            || view.node.is_stopping()
+            || view.node.is_handing_over()
             || kept.ends_at <= now
         {
             return self.reset_kept(vip, outbox);
@@ -472,7 +472,7 @@ impl Leftovers {
         let (vip, now) = (facts.config.id, view.now);
         let awaited_until = awaited_until(&facts.config, view)
             .filter(|_| !finishing.is_drain && finishing.reset_at.is_none());
-        if view.node.is_stopping() || (view.node.standby && awaited_until.is_none()) {
+        if view.node.is_handing_over() || (view.node.standby && awaited_until.is_none()) {
             outbox.push(Action::ResetConnections { vip, until: None });
             return self.end_finishing(finishing, facts, outbox, now);
         }

@@ -121,7 +121,7 @@ impl Vip {
                 .is_some();
         if awaits_check || (!addresses.is_absent() && !self.has_router()) {
             None
-        } else if view.node.is_stopping() {
+        } else if view.node.is_handing_over() {
             Some(HookState::Stop)
         } else if self.awaits_interface() {
             None

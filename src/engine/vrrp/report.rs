@@ -277,7 +277,7 @@ impl RouterState {
             State::Master => addresses.is_held().then_some(HookState::Owner),
             _ if !addresses.is_absent() => None,
             State::Backup => Some(HookState::Backup),
-            State::Init if view.node.is_stopping() => Some(HookState::Stop),
+            State::Init if view.node.is_handing_over() => Some(HookState::Stop),
             State::Init => Some(HookState::Fault),
         }
     }

@@ -316,7 +316,7 @@ impl VirtualRouters {
     /// The router's priority. `None`: it is ineligible, or another router of its group is.
     fn priority(&self, at: usize, view: &View, vips: &Vips) -> Option<u8> {
         let is_eligible = self.group_of(at).all(|router| router.priority(view, vips).is_some());
-        if !is_eligible || view.node.is_stopping() || view.node.standby {
+        if !is_eligible || view.node.is_handing_over() || view.node.standby {
             return None;
         }
         self.list[at].priority(view, vips)
@@ -355,7 +355,7 @@ impl VirtualRouters {
                 outbox.info(VipNotice::BackupBecause(why).of(&name), now);
             }
             (State::Backup, None) => outbox.info(VipNotice::Backup.of(&name), now),
-            (State::Init, _) if view.node.is_stopping() => {}
+            (State::Init, _) if view.node.is_handing_over() => {}
             (State::Init, _) => outbox
                 .warn(VipNotice::Fault(RouterReason::Fault(self.why_fault(at, view, vips))).of(&name), now),
         }

@@ -1,4 +1,4 @@
-//! Asks systemd whether it is restarting this service. If so, the daemon keeps its VIPs when it receives SIGTERM.
+//! Asks systemd whether it is stopping or restarting this service. In a restart, the daemon keeps its VIPs when it receives SIGTERM.
 
 use super::command::{Account, command};
 use std::process::Stdio;
@@ -8,6 +8,9 @@ use tokio::process::Command;
 /// systemd answers within milliseconds, or within a second on an overloaded host. The daemon keeps working meanwhile.
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// An instance of this unit stops and starts with its proxy.
+const HANDOVER_PREFIX: &str = "haclusterd-handover@";
+
 /// When the host can serve again.
 #[derive(Debug)]
 pub(crate) enum Restart {
@@ -16,28 +19,41 @@ pub(crate) enum Restart {
     After(String),
 }
 
+/// What systemd does with this service, or is about to do.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Job {
+    Stop,
+    Restart,
+}
+
+/// `None`: the service keeps running, or systemd does not answer in time, or has not started this process.
+pub(crate) async fn own_job() -> Option<Job> {
+    let (unit, jobs) = unit_and_jobs().await?;
+    job_of(&jobs, &unit)
+}
+
 /// `None`: systemd is stopping this service, does not answer in time, or has not started this process.
-/// The jobs of the services that `is_needed` accepts count too, whatever the order of the units.
-/// It gets names without `.service`.
-pub(crate) async fn restart_with(is_needed: impl Fn(&str) -> bool) -> Option<Restart> {
-    let unit = service_of(&std::fs::read_to_string("/proc/self/cgroup").ok()?)?;
-    let jobs = systemctl(&["list-jobs", "--plain", "--no-legend"]).await?;
-    if !lists_restart(&jobs, &unit) {
+pub(crate) async fn restart() -> Option<Restart> {
+    let (unit, jobs) = unit_and_jobs().await?;
+    if job_of(&jobs, &unit) != Some(Job::Restart) {
         return None;
     }
     if interrupted(&jobs, &unit).next().is_none() {
         return Some(Restart::AtOnce);
     }
-
-    for other in interrupted(&jobs, &unit) {
-        if other.strip_suffix(".service").is_some_and(&is_needed) {
-            return Some(Restart::After(other.into()));
-        }
+    if let Some(proxy) = interrupted(&jobs, &unit).find_map(|other| other.strip_prefix(HANDOVER_PREFIX)) {
+        return Some(Restart::After(proxy.into()));
     }
 
     let earlier = systemctl(&["show", "--property=After", "--value", &unit]).await?;
     let awaited = interrupted(&jobs, &unit).find(|other| earlier.split_whitespace().any(|it| it == *other));
     Some(awaited.map_or(Restart::AtOnce, |other| Restart::After(other.into())))
+}
+
+/// The name of this service, and the list of all jobs.
+async fn unit_and_jobs() -> Option<(String, String)> {
+    let unit = service_of(&std::fs::read_to_string("/proc/self/cgroup").ok()?)?;
+    Some((unit, systemctl(&["list-jobs", "--plain", "--no-legend", "--full"]).await?))
 }
 
 /// Returns what `systemctl` prints. `None`: it does not answer in time.
@@ -66,8 +82,12 @@ fn parse(jobs: &str) -> impl Iterator<Item = (&str, &str)> {
     })
 }
 
-fn lists_restart(jobs: &str, own: &str) -> bool {
-    parse(jobs).any(|(unit, kind)| unit == own && kind.ends_with("restart"))
+fn job_of(jobs: &str, own: &str) -> Option<Job> {
+    match parse(jobs).find(|(unit, _)| *unit == own)?.1 {
+        "stop" => Some(Job::Stop),
+        "restart" | "try-restart" => Some(Job::Restart),
+        _ => None,
+    }
 }
 
 /// The other units that are being stopped, started or restarted.
@@ -97,11 +117,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_restart_of_this_service_counts() {
-        let jobs = "  12 nginx.service restart waiting\n1234 haclusterd.service restart running\n";
-        assert!(lists_restart(jobs, "haclusterd.service"));
-        assert!(!lists_restart("1234 haclusterd.service stop running\n", "haclusterd.service"));
-        assert!(!lists_restart("12 nginx.service restart waiting\n", "haclusterd.service"));
-        assert!(lists_restart("7 haclusterd.service try-restart running\n", "haclusterd.service"));
+    fn only_a_stop_or_restart_of_this_service_counts() {
+        for (jobs, job) in [
+            (
+                "  12 nginx.service restart waiting\n1234 haclusterd.service restart running\n",
+                Some(Job::Restart),
+            ),
+            ("7 haclusterd.service try-restart running\n", Some(Job::Restart)),
+            ("1234 haclusterd.service stop waiting\n", Some(Job::Stop)),
+            ("1234 haclusterd.service start running\n", None),
+            ("12 nginx.service restart waiting\n", None),
+        ] {
+            assert_eq!(job_of(jobs, "haclusterd.service"), job, "{jobs}");
+        }
     }
 }

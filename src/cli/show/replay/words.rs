@@ -192,6 +192,7 @@ impl Names {
             }
             Input::NodeCommand(NodeCommand::ClearFailures) => "told to clear its failures".into(),
             Input::Stalled { length, .. } => format!("stalled for {} ms", length.as_millis()),
+            Input::HandOver => "told to hand over".into(),
             Input::Restart => "told to restart".into(),
         }
     }

@@ -39,6 +39,12 @@
   loop: [nginx, haproxy, openresty, angie]
   when: haclusterd_binary | length > 0
 
+- name: Remove the unit that haclusterd-handover@.service replaces
+  ansible.builtin.file:
+    path: /etc/systemd/system/haclusterd-handover.service
+    state: absent
+  when: haclusterd_binary | length > 0
+
 - name: Copy the systemd units
   ansible.builtin.copy:
     src: "{{ item.src }}"
@@ -46,7 +52,7 @@
     mode: "0644"
   loop:
     - { src: haclusterd.service, dest: haclusterd.service }
-    - { src: haclusterd-handover.service, dest: haclusterd-handover.service }
+    - { src: haclusterd-handover@.service, dest: haclusterd-handover@.service }
     - { src: haclusterd-nginx.service, dest: haclusterd-nginx.service }
     - { src: nginx-wants-haclusterd.conf, dest: nginx.service.d/haclusterd.conf }
     - { src: nginx-wants-haclusterd.conf, dest: haproxy.service.d/haclusterd.conf }

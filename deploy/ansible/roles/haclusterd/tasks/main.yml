@@ -45,6 +45,22 @@
     daemon_reload: true
   when: haclusterd_identity.stat.exists or not ansible_check_mode
 
+# A proxy that already runs does not start what its new drop-in wants. The package does this itself.
+- name: Find the proxies that run
+  ansible.builtin.command: systemctl is-active {{ item }}.service # noqa: command-instead-of-module
+  loop: [nginx, haproxy, openresty, angie]
+  register: haclusterd_proxies
+  changed_when: false
+  failed_when: false
+  when: haclusterd_binary | length > 0
+
+- name: Keep these proxies running during a handover
+  ansible.builtin.systemd_service:
+    name: haclusterd-handover@{{ item }}
+    state: started
+  loop: "{{ haclusterd_proxies.results | selectattr('stdout', 'defined') | selectattr('stdout', '==', 'active') | map(attribute='item') }}"
+  when: haclusterd_binary | length > 0
+
 # Always reload, because an earlier run may have stopped before this task. The reload proposes changes of VIPs and
 # timers to the cluster. If a key needs a restart, the restart does that.
 - name: Reload the configuration
