@@ -28,7 +28,7 @@ pub(super) struct ProxyPort {
     reminded: Option<Instant>,
 }
 
-/// What an observer knows of port 443 on the present owner. A connection can reach a backend, so it makes only one.
+/// What an observer knows of port 443 on the present owner. It makes only one attempt.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Https {
     #[default]

@@ -47,7 +47,7 @@ impl WebProxies {
     }
 }
 
-/// Where a proxy listens on port 80. Port 443 is left out: in TCP mode, each test of it would reach a backend.
+/// Where a proxy listens on port 80. Port 443 is left out: in TCP mode, each test by a node of 0.6.0 would reach a backend.
 #[derive(Debug, Default)]
 pub(super) struct HttpPort {
     sockets: Mutex<Vec<SocketAddr>>,

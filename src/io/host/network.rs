@@ -11,6 +11,7 @@ use futures::future::{join, join_all};
 use haclusterd_proto::MacAddr;
 use haclusterd_proto::reach::Access;
 use ipnet::IpNet;
+use socket2::SockRef;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
@@ -123,16 +124,44 @@ impl Network {
     }
 }
 
-/// Connects, and closes the connection at once. A missing answer is [`Access::Dropped`], also if the host is gone.
+/// Tests a port without a trace: this host answers the SYN-ACK with a reset, so the service never accepts a connection.
+/// A missing answer is [`Access::Dropped`], also if the host is gone.
 pub(super) async fn connect(to: SocketAddr, vrf: Option<Vrf>) -> Access {
     let connection = async {
         let socket = if to.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         vrf.map_or(Ok(()), |vrf| vrf.enter(&socket))?;
+
+        // The kernel now delays the last packet of the handshake, and closing the socket sends a reset instead.
+        SockRef::from(&socket).set_tcp_quickack(false)?;
+        SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
         socket.connect(to).await
     };
     match timeout(ANSWER_TIMEOUT, connection).await {
         Ok(Ok(_)) => Access::Accepted,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Access::Refused,
         _ => Access::Dropped,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    /// The kernel only delays the handshake for some 100 ms, and the machine may stall for longer. So a few tests may be accepted.
+    #[tokio::test]
+    async fn service_accepts_no_connection_of_a_test() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap();
+
+        for _ in 0..50 {
+            assert_eq!(connect(address, None).await, Access::Accepted);
+        }
+        let accepted = listener.incoming().map_while(Result::ok).count();
+        assert!(accepted < 5, "{accepted}");
+
+        drop(listener);
+        assert_eq!(connect(address, None).await, Access::Refused);
     }
 }
