@@ -442,6 +442,26 @@ fn one_stopped_process_is_a_failure() {
 }
 
 #[test]
+fn process_that_stays_stopped_does_not_count() {
+    let seconds = format!("600.{}", std::process::id());
+    let mut child = std::process::Command::new("sleep").arg(&seconds).spawn().unwrap();
+    let watch =
+        Watch::new(&format!("kind = 'process'\ncommand = ['sleep', '{seconds}']\ninterval = '100ms'"), "");
+    watch.until(|outcome| *outcome == Outcome::Pass);
+
+    let stopped_at = Instant::now();
+    Nginx::signal(child.id(), "STOP");
+    watch.until(|outcome| matches!(outcome, Outcome::Fail(_)));
+    let waited = stopped_at.elapsed();
+
+    Nginx::signal(child.id(), "CONT");
+    watch.until(|outcome| *outcome == Outcome::Pass);
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(waited > Duration::from_secs(1), "a stop of {waited:?} must move no VIP");
+}
+
+#[test]
 fn slow_or_wrong_page_is_a_lesser_failure_than_a_hang() {
     let backend = TcpListener::bind("127.0.0.1:0").unwrap();
     let slow = format!("location /slow {{ proxy_pass http://{}; }}", backend.local_addr().unwrap());

@@ -1,7 +1,8 @@
 //! Checks that enough processes of a program run. The exit of a process is noticed at once, by a pidfd, and a new process at the
-//! next interval.
+//! next interval. A process that stays stopped or frozen does not count.
 
 use super::nginx::master::{has_exited, readiness};
+use super::nginx::processes::{self, State};
 use super::web_proxies::HttpPort;
 use super::worker::BlockingWorker;
 use crate::config::secret::shown_command;
@@ -9,16 +10,19 @@ use crate::config::{Check, Process, Programs};
 use crate::engine::health::Outcome;
 use futures::future::select_all;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
+use std::collections::BTreeMap;
 use std::fs;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Interval;
 
 /// Maximum number of pidfds. If more processes run, the exit of the others is noticed at the next interval.
 const MAX_WATCHED: usize = 64;
+/// A stopped process still counts for this long, because a snapshot or a debugger may only stop it for a moment.
+const STOP_TIME: Duration = Duration::from_millis(1500);
 
 pub(super) struct Checker {
     process: Process,
@@ -31,9 +35,12 @@ pub(super) struct Checker {
 impl Checker {
     pub(crate) fn new(check: &Check, process: Process, port: Arc<HttpPort>) -> Checker {
         let Process { programs, is_proxy, .. } = process.clone();
+        let mut stops = Stops::default();
         let worker = BlockingWorker::new(&check.name, move |(), result| {
             let (pids, fds) = find(&programs);
-            let _ = result.send(fds);
+            stops.update(&pids);
+            let running = pids.iter().zip(fds).filter(|(pid, _)| !stops.has_lasted(**pid));
+            let _ = result.send(running.map(|(_, fd)| fd).collect());
             if is_proxy {
                 port.update(&pids);
             }
@@ -60,6 +67,33 @@ impl super::Checker for Checker {
         let count = u32::try_from(running.len()).unwrap_or(u32::MAX);
         self.watched = running.into_iter().take(MAX_WATCHED).filter_map(|fd| readiness(fd).ok()).collect();
         outcome(&self.process, count)
+    }
+}
+
+/// The processes that a signal, a debugger or the freezer has stopped, each with its CPU time, and since when it has that.
+#[derive(Default)]
+struct Stops(BTreeMap<u32, (Option<u64>, Instant)>);
+
+impl Stops {
+    fn update(&mut self, pids: &[u32]) {
+        let before = std::mem::take(&mut self.0);
+        for &pid in pids {
+            if processes::state(pid) != State::Stopped {
+                continue;
+            }
+
+            // Under strace, a process is stopped most of the time, but it works.
+            let cpu_time = processes::cpu_time(pid);
+            let since = match before.get(&pid) {
+                Some(&(earlier, since)) if earlier == cpu_time => since,
+                _ => Instant::now(),
+            };
+            self.0.insert(pid, (cpu_time, since));
+        }
+    }
+
+    fn has_lasted(&self, pid: u32) -> bool {
+        self.0.get(&pid).is_some_and(|(_, since)| since.elapsed() >= STOP_TIME)
     }
 }
 

@@ -19,7 +19,7 @@ const OTHER_TITLES: [&str; 3] = [SHUTTING_DOWN, ": cache ", ": privileged agent"
 
 /// What a process does at this moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum State {
+pub(in crate::io::checks) enum State {
     /// It runs, or waits for an event.
     Active,
     /// A signal, a debugger or the freezer of its control group has stopped it.
@@ -55,7 +55,7 @@ pub(super) fn stat(pid: u32) -> Option<Stat> {
 }
 
 /// Like the state in [`stat`], which does not show that a process is frozen, as by `docker pause`.
-pub(super) fn state(pid: u32) -> State {
+pub(in crate::io::checks) fn state(pid: u32) -> State {
     let function = fs::read_to_string(format!("/proc/{pid}/wchan")).unwrap_or_default();
     if function.contains("freezer") || function.contains("refrigerator") {
         return State::Stopped;
@@ -64,7 +64,7 @@ pub(super) fn state(pid: u32) -> State {
 }
 
 /// Returns the CPU time of a process in nanoseconds.
-pub(super) fn cpu_time(pid: u32) -> Option<u64> {
+pub(in crate::io::checks) fn cpu_time(pid: u32) -> Option<u64> {
     fs::read_to_string(format!("/proc/{pid}/schedstat")).ok()?.split(' ').next()?.parse().ok()
 }
 
