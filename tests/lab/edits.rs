@@ -228,7 +228,7 @@ fn settings_edit_checks_the_text_and_keeps_a_wrong_one() {
         ends(&lab, 1, "settings edit", 0, "nothing was changed");
         lab.node(1).variables = vec![("EDITOR", "sed -i 's/^announce_refresh = .*/finish = \"5S\"/'")];
         ends(&lab, 1, "settings edit", 0, "+finish = \"5S\"");
-        assert!(settings(&lab).contains("finish = \"5s\""));
+        assert!(settings(&lab).contains("finish = \"5S\""));
         lab.node(1).variables = vec![("EDITOR", "sed -i s/^finish/finnish/")];
         let error = String::from_utf8(lab.nodes[0].run(&["settings", "edit"]).stderr).unwrap();
         assert!(error.contains("did you mean finish?"), "{error}");

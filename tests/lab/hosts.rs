@@ -207,6 +207,8 @@ fn saved_ruleset_loads_before_the_hosts_interfaces_exist() {
         (1..=3).for_each(|host| drop(lab.net.ip(host, "link add docker0 up type bridge")));
         lab.until("lb1 is master", |lab| lab.net.must(1, "ip address").contains("10.0.0.99"));
         lab.node(1).restart();
+        // The new daemon begins with the other layout.
+        lab.until_in_contact(1, 3);
         lab.until("the tables have changed back", |lab| !lab.net.nft(1, "list tables").contains("netdev"));
         let open = lab.net.inside(CLIENT, || std::net::TcpStream::connect("10.0.0.100:80")).join().unwrap();
         lab.nodes[0].must(&["move", "10.0.0.100", "lb2"]);

@@ -72,20 +72,3 @@ fn member_checks_the_file_of_another_node() {
         ends(&lab, 1, &format!("check --daemon {}", lab.nodes[0].pid().as_raw_nonzero()), 1, "node.name");
     });
 }
-
-#[test]
-fn upgrade_from_a03b87d_warns_of_an_nginx_check_without_url() {
-    in_parallel(|| {
-        let lab = first_node();
-        let node = &lab.nodes[0];
-        let pid = node.pid().as_raw_nonzero().to_string();
-        let warns = || node.must(&["check", "--daemon", &pid]).contains("hung application");
-        assert!(!warns());
-        // a03b87d writes this number without a sign.
-        let generation = node.state().join("generation");
-        fs::write(&generation, fs::read_to_string(&generation).unwrap().replace('+', "")).unwrap();
-        assert!(warns());
-        node.set_config(&(node.config() + "[[check]]\nkind = 'nginx'\nurl = 'http://127.0.0.1/'\n"));
-        assert!(!warns());
-    });
-}

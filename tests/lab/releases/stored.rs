@@ -83,7 +83,10 @@ impl Recorded {
 
 /// Whether the host has stored a decided document with the keys of all voters. That ends a migration from 7d0ca8e.
 fn has_all_keys(lab: &Lab, host: usize) -> bool {
-    let document = state::load_cluster(&lab.nodes[host - 1].state()).unwrap().newest.document;
+    let dir = lab.nodes[host - 1].state();
+    // A keepalived.conf has a directory of its own.
+    let dir = if dir.join("keepalived").exists() { dir.join("keepalived") } else { dir };
+    let document = state::load_cluster(&dir).unwrap().newest.document;
     !document.is_draft() && document.has_all_keys()
 }
 
