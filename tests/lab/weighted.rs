@@ -174,6 +174,8 @@ fn backup_with_a_hook_gets_the_vip_and_keeps_it_until_its_service_starts() {
         lab.node(1).kill_nginx();
         until_exit_code(&lab, &["status"], 2);
         ends(&lab, 1, "standby", 0, "");
+        // lb2 only finds with its next check that the hook has started nothing.
+        until_exit_code(&lab, &["status"], 2);
         ends(&lab, 1, "standby --wait", 2, "DO NOT STOP lb1");
         ends(&lab, 1, "unstandby", 0, "");
         lab.until("lb1 has become a backup that could serve", |lab| lab.vip_status(2)["next_owner"] == "lb1");
