@@ -82,6 +82,15 @@ pub enum Message {
     GatewaySilent(String),
     /// The reply to `GatewaySilent`, if the sender's check has ever had an answer.
     GatewayAnswered(GatewayAnswer),
+    /// The ports on which the sender listens. Needs [`Level::PORTS`](crate::Level::PORTS).
+    Ports(crate::ports::PortReport),
+    /// An operator is about to move a VIP to the sender, so its ports must be tested. Needs the same level.
+    TestMe,
+    /// The reply to `TestMe`, after each test until one has passed.
+    Tested {
+        /// All ports that count as open have accepted the test.
+        has_passed: bool,
+    },
 }
 
 /// The last answer that a `gateway` check has had.

@@ -7,8 +7,8 @@
 mod snapshot;
 
 pub use snapshot::{
-    Cluster, Degree, Event, Finishing, Health, Member, MemberState, Mode, Need, Removal, Snapshot, Vip,
-    VipPriority, VipState,
+    ClosedPort, Cluster, Degree, Event, Finishing, Health, Member, MemberState, Mode, Need, Removal,
+    Snapshot, Vip, VipPriority, VipState,
 };
 
 use crate::history::{Outage, OwnerChange};

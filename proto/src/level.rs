@@ -18,6 +18,8 @@ impl Level {
     pub const FINISH_PORTS: Level = Level(6);
     /// Adds the messages with which nodes compare the answers of their gateway.
     pub const GATEWAY_ANSWERS: Level = Level(6);
+    /// Adds `vip.ports`, and the messages about the VIPs' ports.
+    pub const PORTS: Level = Level(6);
     /// The level of this release.
     pub const NEWEST: Level = Level::FINISH_PORTS;
 }

@@ -20,6 +20,7 @@ mod level;
 pub mod member;
 pub mod ndp;
 pub mod packet;
+pub mod ports;
 pub mod problem;
 pub mod ranking;
 pub mod reach;

@@ -271,6 +271,13 @@ impl Snapshot {
             }
             VipState::Active => {
                 let owner = owner.filter(|owner| is_dead(vip, owner))?;
+                let closed = vip.closed_ports.iter().filter(|it| it.node == owner.name && !it.is_filtered);
+                let closed: Vec<u16> = closed.map(|it| it.port).collect();
+                if !closed.is_empty() && closed == vip.ports && self.failures(vip, owner).next().is_none() {
+                    let ports = &crate::ports::in_words(closed);
+                    return Some(ProblemKind::OwnerHasNoPort { vip: name, owner: &owner.name, ports }.into());
+                }
+
                 // The owner's record can arrive after its advert.
                 let why = &reasons(self.failures(vip, owner))
                     .unwrap_or_else(|| format!("see `haclusterd status` on {}", owner.name));

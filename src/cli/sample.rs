@@ -2,8 +2,8 @@
 
 use haclusterd_proto::cloud::{Cloud, CloudStatus};
 use haclusterd_proto::control::{
-    Cluster, Event, Finishing, Health, Member, MemberState, Mode, Need, Removal, SCHEMA, Snapshot, Vip,
-    VipPriority, VipState,
+    ClosedPort, Cluster, Event, Finishing, Health, Member, MemberState, Mode, Need, Removal, SCHEMA,
+    Snapshot, Vip, VipPriority, VipState,
 };
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::CheckState;
@@ -78,6 +78,8 @@ pub(crate) fn three_nodes() -> Snapshot {
             unowned_ms: None,
             blocked: vec![],
             unverified: vec![],
+            ports: vec![],
+            closed_ports: vec![],
             owner_answers: false,
             ranking: Default::default(),
             needs: Some(vec![]),
@@ -109,6 +111,8 @@ pub(crate) fn lb3_failed() -> Snapshot {
     let mut snapshot = three_nodes();
     snapshot.vips[0].finishing = vec![Finishing { node: "lb2".into(), connections: Some(3) }];
     snapshot.vips[0].priorities = vec![priority("lb2", Some(90))];
+    snapshot.vips[0].ports = vec![80, 443];
+    snapshot.vips[0].closed_ports = vec![ClosedPort { node: "lb2".into(), port: 443, is_filtered: true }];
     snapshot.services = [service()].into();
     snapshot.vips[0].cloud = Some(CloudStatus {
         kind: Cloud::Aws,

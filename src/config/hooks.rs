@@ -217,3 +217,25 @@ pub(super) fn known_vip(vip: &str, known: &[String]) -> Result<String, Fault> {
     };
     Err(Fault::new(format!("no VIP is named {vip}"), remedy))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+
+    #[test]
+    fn only_a_program_at_a_takeover_may_start_the_service() {
+        for (more, may_start) in [
+            ("notify = ['/bin/true']", true),
+            ("[[hook]]\nname = 'h'\ncommand = ['/bin/true']", true),
+            ("notify_fault = ['/bin/true']", false),
+            ("[[hook]]\nname = 'h'\nwebhook = 'http://127.0.0.1/'", false),
+        ] {
+            let text = format!(
+                "[node]\nname = 'n'\nlisten = '10.0.0.1'\ninterface = 'eth0'\n[[vip]]\naddresses = ['10.0.0.9/24']\n{more}"
+            );
+            let config = Config::parse(&text, Path::new("t.toml")).unwrap();
+            assert_eq!(config.runs_program_at_takeover(), may_start, "{more}");
+        }
+    }
+}

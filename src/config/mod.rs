@@ -24,6 +24,7 @@ pub mod keepalived;
 mod node;
 mod parse;
 mod placement;
+mod ports;
 mod proxies;
 pub(crate) mod routing;
 pub(crate) mod secret;

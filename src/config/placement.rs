@@ -1,9 +1,9 @@
-//! The keys of a `[[vip]]` that say which nodes may own it: `checks`, `role`, `prefer` and `only`.
+//! The keys of a `[[vip]]` that say which nodes may own it: `checks`, `role`, `ports`, `prefer` and `only`.
 
 use super::{Announce, Check, Config, Kind, Vip};
 use crate::engine::health::{Initial, Track};
 use haclusterd_proto::Role;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// keepalived waits for three adverts before it takes a VIP back.
@@ -16,6 +16,8 @@ pub struct Placement {
     pub checks: Option<Vec<Track>>,
     /// Name of a check. Only nodes on which it passes may own the VIP.
     pub role: Option<String>,
+    /// The TCP ports on which a node must listen. `None`: the owner's listeners say which ones.
+    pub ports: Option<BTreeSet<u16>>,
     /// Names of nodes, the best one first. The order ranks before priorities.
     pub prefer: Vec<String>,
     /// Names of the nodes that may own the VIP. Empty: all.
@@ -51,7 +53,7 @@ impl Placement {
     }
 
     /// Whether all checks count for the VIP, except those that are roles.
-    fn counts_all_checks(&self) -> bool {
+    pub(super) fn counts_all_checks(&self) -> bool {
         self.checks.is_none() && self.role.is_none()
     }
 }

@@ -1,13 +1,4 @@
 //! Which VIPs belong to proxies, whose connections two hosts may serve at the same time.
-//!
-//! These rules guess what a VIP's service is. Sites rely on their differences, so do not unify them, and add no further one.
-//!
-//! | Question | Rule | Goes by |
-//! |---|---|---|
-//! | May two hosts serve it? | `Config::finish` | nginx, `is_proxy`, `balance`, a service; then `finish_ports` |
-//! | Which ports count? | `ignores_nginx`, `proxied_vips` | nginx; `is_proxy` on port 80 |
-//! | Is a failed check an outage? | `checks::subject`, `outage.rs` | six names; ports 80 and 443 |
-//! | Does it need time to start? | `Config::start_time` | the kind of check; at boot, `is_proxy` |
 
 use super::{Config, Vip};
 use haclusterd_proto::service::Target;
@@ -44,7 +35,7 @@ impl Config {
     }
 
     /// Whether a `[[service]]` gets connections to the VIP. One with a firewall mark may get those of any address.
-    fn has_service(&self, vip: &Vip) -> bool {
+    pub(crate) fn has_service(&self, vip: &Vip) -> bool {
         self.services.iter().flat_map(|service| &service.targets).any(|target| match target {
             Target::Socket(_, socket) => vip.ips().any(|ip| ip == socket.ip()),
             Target::Mark { .. } => true,
@@ -160,6 +151,9 @@ mod tests {
     #[test]
     fn only_a_written_key_needs_a_level() {
         let level = |vip| level::of_settings(&config("", vip, "kind = 'nginx'").shared_toml()).level.0;
-        assert_eq!([level(""), level("reset_delay = '3s'"), level("finish_ports = []")], [5, 5, 6]);
+        assert_eq!(
+            [level(""), level("reset_delay = '3s'"), level("finish_ports = []"), level("ports = []")],
+            [5, 5, 6, 6]
+        );
     }
 }

@@ -289,6 +289,7 @@ impl Background {
         second_addresses.mark_changed();
         let mut abstaining = self.node.document.abstaining.clone();
         let mut sockets_tick = tokio::time::interval(SOCKETS_INTERVAL);
+        let check_changed = self.active.workers().check_changed();
         let mut report_tick = tokio::time::interval(REPORT_INTERVAL);
         let mut migration_tick = tokio::time::interval(MIGRATION_INTERVAL);
         let has_keepalived_conf = !matches!(self.active.reader().source, Source::Toml(_));
@@ -327,10 +328,9 @@ impl Background {
                     self.active.retry_missing_parts();
                     let offers = self.active.workers().checks().nginx_offers();
                     self.reports.set_offer(OwnOffer::new(&offers, self.active.config()));
-                    for message in self.active.port_changes() {
-                        self.node.core.send(message);
-                    }
+                    self.active.workers().report_ports();
                 }
+                () = check_changed.notified() => self.active.workers().report_ports(),
                 Some(job) = work.recv() => self.perform(job),
                 result = &mut core_end => {
                     result.map_err(|_| DaemonError::CoreEnded)?;
@@ -543,6 +543,9 @@ impl Background {
             ToBackground::Work(Work::StoreTerm(ceiling)) => {
                 let term = StoredTerm { ceiling, generation: self.generation };
                 self.node.writer.store("the term", move |dir| state::store_term(dir, term));
+            }
+            ToBackground::Work(Work::StorePorts(ports)) => {
+                self.node.writer.store("the VIPs' ports", move |dir| state::ports::store(dir, &ports));
             }
             ToBackground::Work(Work::StoreMoves(moves)) => {
                 let wall = crate::io::sys::clock::wall();

@@ -1,6 +1,6 @@
 //! Runs what the configuration describes outside the core thread: checks, hooks and the web server.
 
-use super::core::queues::ToCore;
+use super::core::queues::{QueueSender, ToCore};
 use super::handles::Handles;
 use super::report::owners::Owners;
 use super::report::status::Status;
@@ -10,12 +10,14 @@ use crate::engine::hooks::StateChange;
 use crate::io::api::web;
 use crate::io::checks;
 use crate::io::hooks::Hooks;
+use crate::io::locked;
 use crate::io::sys::local;
 use futures::FutureExt;
-use haclusterd_proto::VipId;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use tokio::sync::Notify;
 
 pub(super) struct Workers {
     checks: checks::Running,
@@ -24,9 +26,14 @@ pub(super) struct Workers {
     hooks: Hooks,
     web: web::Running,
     view: web::View,
+    core: QueueSender<ToCore>,
     state_dir: PathBuf,
-    /// The last [`Input::Sockets`] and [`Input::Proxied`].
-    ports: (Vec<SocketAddr>, Vec<(VipId, bool)>),
+    /// The ports that any VIP could have.
+    ports: BTreeSet<u16>,
+    /// Wakes the background thread when a check has begun or ceased to fail.
+    check_changed: Arc<Notify>,
+    /// The last [`Input::Sockets`]. `None`: there was none.
+    sockets: Option<Vec<SocketAddr>>,
     /// The last [`ToCore::HttpSockets`].
     http_sockets: Vec<SocketAddr>,
 }
@@ -39,72 +46,67 @@ impl Workers {
         status: Arc<Status>,
         owners: &Owners,
     ) -> Workers {
-        let core = node.core.clone();
-        let report: checks::Report = Arc::new(move |name: &str, part: &str, outcome| {
-            core.send(ToCore::Input(Input::Check { name: name.to_owned(), part: part.to_owned(), outcome }));
-        });
+        let check_changed = Arc::new(Notify::new());
+        let report = report_to_engine(node, check_changed.clone());
         let ask = move || {
             let status = status.clone();
             async move { status.snapshot().await }.boxed()
         };
         let view =
             web::View { ask: Arc::new(ask), events: node.events.clone(), owners: owners.history().clone() };
-        let (mut checks, mut web) = (checks::Running::default(), web::Running::default());
-        checks::allow_listening_on_vips(config, &node.state_dir);
-        checks.update(config, &report);
-        web.update(config.web.as_ref(), &view);
         if let Some(warning) = local::missing_web_address(config) {
             tracing::warn!("{warning}");
         }
-        Workers {
-            checks,
+
+        let mut workers = Workers {
+            checks: checks::Running::default(),
             report,
             hooks,
-            web,
+            web: web::Running::default(),
             view,
+            core: node.core.clone(),
             state_dir: node.state_dir.clone(),
-            ports: Default::default(),
+            ports: BTreeSet::new(),
+            check_changed,
+            sockets: None,
             http_sockets: Vec::new(),
-        }
+        };
+        workers.reconfigure(config);
+        workers
     }
 
     pub(crate) fn reconfigure(&mut self, config: &Config) {
+        // The engine must know the listeners before a check passes, and before a new port counts.
+        self.ports = config.candidate_ports();
+        self.report_ports();
+
         checks::allow_listening_on_vips(config, &self.state_dir);
         self.checks.update(config, &self.report);
         self.web.update(config.web.as_ref(), &self.view);
+    }
+
+    /// A service that starts or ends changes its listeners too. So [`Workers::report_ports`] is due whenever this is notified.
+    pub(crate) fn check_changed(&self) -> Arc<Notify> {
+        self.check_changed.clone()
     }
 
     pub(crate) fn checks(&mut self) -> &mut checks::Running {
         &mut self.checks
     }
 
-    /// Tells the core thread which ports other nodes may test, and which ones serve HTTP, if that has changed.
-    pub(crate) fn port_changes(&mut self, config: &Config) -> Vec<ToCore> {
-        let mut endpoints = self.checks.nginx_endpoints();
-        let mut sockets = local::sockets(config, &endpoints);
-
-        let is_listed = sockets.iter().any(|socket| socket.port() == 80);
-        let proxied = self.checks.proxied_vips(config, is_listed);
-        if proxied.iter().any(|(_, is_tested)| *is_tested) {
-            endpoints.push(([0; 4], 80).into());
-            sockets = local::sockets(config, &endpoints);
+    /// Tells the core thread where programs listen, and which ports serve HTTP, if that has changed.
+    pub(crate) fn report_ports(&mut self) {
+        let sockets = local::sockets(&self.ports, &self.checks.refused_sockets());
+        if self.sockets.as_ref() != Some(&sockets) {
+            self.core.send(ToCore::Input(Input::Sockets(sockets.clone())));
+            self.sockets = Some(sockets);
         }
-
-        let mut messages = Vec::new();
-        if sockets != self.ports.0 {
-            messages.push(ToCore::Input(Input::Sockets(sockets.clone())));
-        }
-        if proxied != self.ports.1 {
-            messages.push(ToCore::Input(Input::Proxied(proxied.clone())));
-        }
-        self.ports = (sockets, proxied);
 
         let http_sockets = self.checks.nginx_http_sockets();
         if http_sockets != self.http_sockets {
-            messages.push(ToCore::HttpSockets(http_sockets.clone()));
+            self.core.send(ToCore::HttpSockets(http_sockets.clone()));
             self.http_sockets = http_sockets;
         }
-        messages
     }
 
     /// Gives the hooks the configuration that the core thread has applied.
@@ -121,4 +123,20 @@ impl Workers {
     pub(crate) async fn stop(self) {
         self.hooks.stop().await;
     }
+}
+
+/// Passes each result of a check to the engine. Notifies `changed` if a part has begun or ceased to fail.
+fn report_to_engine(node: &Handles, changed: Arc<Notify>) -> checks::Report {
+    let core = node.core.clone();
+    let failing = Mutex::new(BTreeSet::new());
+
+    Arc::new(move |name: &str, part: &str, outcome| {
+        let key = (name.to_owned(), part.to_owned());
+        let mut failing = locked(&failing);
+        let has_changed = if outcome.degree().is_some() { failing.insert(key) } else { failing.remove(&key) };
+        if has_changed {
+            changed.notify_one();
+        }
+        core.send(ToCore::Input(Input::Check { name: name.to_owned(), part: part.to_owned(), outcome }));
+    })
 }

@@ -32,7 +32,11 @@ impl Engine {
                 self.send_advert(node, now);
                 self.repeat_reach(node);
             }
-            Input::Level(node, level) => self.election.peers.set_level(node, level),
+            Input::Level(node, level) => {
+                self.election.peers.set_level(node, level);
+                self.update_listening(now);
+                self.repeat_ports(node);
+            }
             Input::Check { name, part, outcome } => self.check_result(&name, &part, &outcome, now),
             Input::Installed(all) => self.kernel_answered(all, now, Engine::installed),
             Input::Removed(all) => self.kernel_answered(all, now, Engine::removed),
@@ -65,9 +69,7 @@ impl Engine {
             Input::PacketArrived(own) => self.packet_arrived(own),
             Input::Traffic(all) => {
                 for (vip, traffic) in all {
-                    self.change_vip(vip, now, |vip, view, _| {
-                        vip.reachability.note_traffic(traffic, &vip.facts(view), view)
-                    });
+                    self.change_vip(vip, now, |vip, _, _| vip.reachability.note_traffic(traffic, now));
                 }
             }
             Input::LinksDown(all) => {
@@ -79,13 +81,13 @@ impl Engine {
                     vip.set_link_down(all.remove(&vip.id()), &mut self.outbox, now);
                 }
             }
-            Input::Tried { vip, attempt } => {
+            Input::Tried { vip, attempt, accepted } => {
                 if self.vips.get(vip).is_some_and(|vip| vip.reachability.is_first_failure(&attempt)) {
                     // The owner must know soon whether the other nodes have the same problem.
                     self.node.ports.hurry(now);
                 }
                 self.change_vip(vip, now, |vip, view, outbox| {
-                    vip.reachability.tried(attempt, &vip.facts(view), view, outbox)
+                    vip.reachability.tried(attempt, accepted, &vip.facts(view), view, outbox)
                 })
             }
             // The answer came from another interface of this host.
@@ -135,8 +137,9 @@ impl Engine {
                 }
             }
             Input::RealServers(all) => self.node.host.real_servers = all,
-            Input::Sockets(sockets) => self.node.host.sockets = sockets,
-            Input::Proxied(vips) => self.node.host.proxied = vips.into_iter().collect(),
+            Input::Sockets(sockets) => self.node.listening.sockets = Some(sockets.into_iter().collect()),
+            Input::PortAccepted(vip) => self.change_vip(vip, now, |vip, view, _| vip.port_accepted(view)),
+            Input::Prepare(command) => self.test_next_owners(&command, now),
             Input::Primary { vip, address } => {
                 if let Some(router) = self.routers.get_mut(vip) {
                     router.set_primary(address);
@@ -216,6 +219,13 @@ impl Engine {
             Message::Findings(findings) => self.receive_findings(from, findings, now),
             Message::GatewaySilent(check) => self.send_gateway_answer(from, check, now),
             Message::GatewayAnswered(answer) => self.receive_gateway_answer(&answer, now),
+            Message::Ports(report) => {
+                if self.election.peers.set_ports(from, report) {
+                    self.vips.mark_all();
+                }
+            }
+            Message::TestMe => self.node.ports.test_for(from, now),
+            Message::Tested { has_passed } => self.node.ports.trial.on_reply(from, has_passed),
             Message::Reach(reach) => self.receive_reach(from, reach, now),
             Message::Readiness(readiness) => {
                 if self.election.peers.set_readiness(from, readiness, now) {
@@ -374,7 +384,7 @@ impl Engine {
         }
 
         let old = self.election.peers.get(node).and_then(Peer::record);
-        if old.is_none_or(|old| old.sockets != record.sockets) {
+        if old.is_none_or(|old| old.sockets != record.sockets || old.health != record.health) {
             self.hurry_tests_of(node, now);
         }
 
@@ -490,7 +500,7 @@ impl Engine {
         self.vips.reconfigure(&config.vips, self.election.ceiling.first, &mut self.outbox, now);
         // K1: new cluster settings are no sign that somebody has repaired this host.
         if config.record.settings == self.node.config.record.settings {
-            self.vips.change_all().for_each(|vip| vip.local_mut().forget_refusal());
+            self.vips.change_all().for_each(|vip| vip.local_mut().forget_failures());
         }
         self.routers.reconfigure(&config.routers, &mut self.outbox, now);
         self.routers.adopt(&self.vips, now);
@@ -532,6 +542,7 @@ fn is_frequent(input: &Input) -> bool {
             | Input::UnmanagedAddress { .. }
             | Input::CloudAnswered { .. }
             | Input::Tried { .. }
+            | Input::PortAccepted(_)
             | Input::PortsTested { .. }
             | Input::PacketArrived(_)
             | Input::Traffic(_)

@@ -54,7 +54,7 @@ pub use addresses::acks;
 pub use command::restart;
 pub use document::{consensus, founding, membership};
 pub use election::{owner, peers, terms, voters};
-pub use interface::{Action, Config, Event, Input, NodeServer, Stale, StoredMove, VipConfig};
+pub use interface::{Action, Config, Event, Input, KnownPorts, NodeServer, Stale, StoredMove, VipConfig};
 pub use node::{health, pool};
 pub use time::SELF_LEASE;
 pub use vip::cloud_calls;
@@ -103,6 +103,7 @@ use vip::{Vip, Vips};
 /// | [`TestPorts`](Action::TestPorts) | [`PortsTested`](Input::PortsTested), perhaps after [`PacketArrived`](Input::PacketArrived) |
 /// | [`WatchClients`](Action::WatchClients) | [`Traffic`](Input::Traffic), while there is any |
 /// | [`Probe`](Action::Probe), [`ProbeHost`](Action::ProbeHost) | [`AddressAnswered`](Input::AddressAnswered), for each host that answers |
+/// | [`ProbePorts`](Action::ProbePorts) | [`PortAccepted`](Input::PortAccepted), if one accepts |
 /// | [`ProbeGateway`](Action::ProbeGateway) | [`GatewayAnswered`](Input::GatewayAnswered), if it answers |
 /// | [`ProbeNeighbors`](Action::ProbeNeighbors) | [`NeighborAnswered`](Input::NeighborAnswered), if one answers |
 /// | [`Send`](Action::Send) of an advert | [`Message`](Input::Message) with the voter's answer, if neither is lost |
@@ -266,6 +267,7 @@ impl Engine {
             self.election.voter.deadline(now),
             self.node.health.deadline(),
             self.node.ports.deadline(now),
+            self.node.listening.deadline,
             self.pacing.deadline(),
             self.outbox.slices.deadline().map(|at| at.max(now)),
             self.standby_trial.as_ref().map(|trial| trial.review_at),
@@ -286,6 +288,9 @@ impl Engine {
             let has_links = !vips.iter().any(|vip| vip.has_interface_failed() || vip.link_down().is_some());
             self.node.health.set_links(has_links && !self.node.ports.dead.has_any_failed());
         }
+        if self.vips.are_all_due() || self.is_listening_due(now) {
+            self.update_listening(now);
+        }
         self.test_ports(now);
         self.update_hold_downs(now);
     }
@@ -293,7 +298,7 @@ impl Engine {
     fn step_vips(&mut self, now: Instant) {
         let Parts { view, vips, outbox, .. } = self.parts(now);
         vips.step(&view, outbox);
-        let mut has_lapsed = false;
+        let (mut has_lapsed, mut has_new_owner) = (false, false);
         for effect in self.outbox.effects.drain(..) {
             match effect {
                 Effect::TookOver { after_lapse } => {
@@ -305,7 +310,12 @@ impl Engine {
                 }
                 Effect::NeedsPortTests => self.node.ports.hurry(now),
                 Effect::LeaseExpired => has_lapsed = true,
+                Effect::OwnerChanged => has_new_owner = true,
             }
+        }
+        if has_new_owner {
+            self.node.ports.pace.connect_to_all();
+            self.update_listening(now);
         }
         if has_lapsed {
             self.note_lapse(now);

@@ -167,6 +167,7 @@ pub mod seeds {
     use haclusterd_proto::join::{JoinRefusal, Welcome};
     use haclusterd_proto::member::CheckState;
     use haclusterd_proto::packet::{Have, List};
+    use haclusterd_proto::ports::{Grade, PortReport, PortState};
     use haclusterd_proto::reach::{Access, PortTest, Reach, Serving};
     use haclusterd_proto::readiness::{Readiness, RouterRank};
     use haclusterd_proto::token::TokenId;
@@ -224,6 +225,17 @@ pub mod seeds {
             Message::Overrule(vip, haclusterd_proto::MacAddr([2; 6])),
             Message::Kept(vec![(vip, u32::MAX)]),
             Message::Unanswered([10, 0, 0, 1].into()),
+            Message::Ports(PortReport(vec![(
+                vip,
+                PortState {
+                    needed: [0, 80].into(),
+                    open: [443].into(),
+                    grade: Grade::Dead,
+                    was_unreachable: true,
+                },
+            )])),
+            Message::TestMe,
+            Message::Tested { has_passed: false },
             Message::GatewaySilent("nginx".into()),
             Message::GatewayAnswered(GatewayAnswer {
                 check: "nginx".into(),

@@ -193,8 +193,7 @@ impl Watch {
             | Outcome::Fail(reason)
             | Outcome::BadPage(reason)
             | Outcome::Certain(reason)
-            | Outcome::Outage(reason, _)
-            | Outcome::NoProxy(reason)
+            | Outcome::NoServer(reason)
             | Outcome::Unanswered(reason, _)
             | Outcome::Closing(reason) => reason,
         }

@@ -30,6 +30,7 @@ mod frr;
 mod gateway_check;
 mod guide;
 mod handover;
+mod haproxy;
 mod health;
 mod hooks;
 #[path = "../hostile/mod.rs"]
@@ -58,6 +59,7 @@ mod page;
 mod pair;
 mod pause;
 mod placement;
+mod ports;
 mod proxy;
 mod proxy_arp;
 mod releases;

@@ -69,6 +69,15 @@ impl Nginx {
         self.start();
     }
 
+    /// Restarts nginx, which then only answers on this host.
+    pub fn listen_only_on_loopback(&mut self) {
+        self.kill();
+        let config = config(&self.root, self.host, Options::default());
+        let config = config.replace("listen 80; listen [::]:80", "listen 127.0.0.1:80");
+        fs::write(self.root.join("nginx.conf"), config).unwrap();
+        self.start();
+    }
+
     /// An nginx that does not run until [`Nginx::serve`] starts it.
     pub fn stopped(net: Net, root: PathBuf, host: usize) -> Nginx {
         fs::create_dir_all(root.join("logs")).unwrap();

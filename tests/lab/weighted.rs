@@ -65,7 +65,7 @@ pub fn dead_backup_is_refused_by(release: &str) {
 }
 
 #[test]
-fn closed_ports_show_a_dead_service_only_after_a_pass() {
+fn closed_ports_show_a_dead_service_also_after_a_restart_of_the_daemon() {
     in_parallel(|| {
         let mut lab = form(|node| check_only(node, ASKS_PORT));
         lab.node(2).kill_nginx();
@@ -77,25 +77,6 @@ fn closed_ports_show_a_dead_service_only_after_a_pass() {
         lab.node(1).start_nginx();
         until_exit_code(&lab, &["status"], 1);
         lab.node(2).restart();
-        until_backup_has_a_flaw(&lab);
-    });
-}
-
-#[test]
-fn service_that_dies_before_a_passing_script_exits_is_dead() {
-    const WAITS_AFTER_ITS_TEST: &str = "['/bin/sh', '-c', 'curl -sfo /dev/null http://127.0.0.1/ || exit; \
-        while test -e /run/hold; do touch /run/held; sleep 0.1; done']";
-
-    in_parallel(|| {
-        let mut lab = form(|node| {
-            check_only(node, if node.name() == "lb2" { WAITS_AFTER_ITS_TEST } else { ASKS_PORT })
-        });
-
-        fs::write("/run/hold", "").unwrap();
-        lab.until("the script has found nginx", |_| fs::exists("/run/held").unwrap());
-        lab.node(2).kill_nginx();
-        fs::remove_file("/run/hold").unwrap();
-
         assert_backup_is_dead(&lab);
     });
 }
@@ -172,9 +153,7 @@ fn backup_with_a_hook_gets_the_vip_and_keeps_it_until_its_service_starts() {
         until_backup_has_a_flaw(&lab);
 
         lab.node(1).kill_nginx();
-        until_exit_code(&lab, &["status"], 2);
-        ends(&lab, 1, "standby", 0, "");
-        // lb2 only finds with its next check that the hook has started nothing.
+        lab.until_only_at(2);
         until_exit_code(&lab, &["status"], 2);
         ends(&lab, 1, "standby --wait", 2, "DO NOT STOP lb1");
         ends(&lab, 1, "unstandby", 0, "");

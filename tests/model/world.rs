@@ -271,6 +271,8 @@ fn engine(
         gateway: false,
         standby: false,
         moves: Vec::new(),
+        known_ports: Default::default(),
+        has_takeover_program: false,
         fenced: true,
         strict_health: true,
         // So that a search can begin without an owner: without nginx, no node owns the VIP.
@@ -967,6 +969,7 @@ impl Packet {
             Message::Findings(_) => "findings".into(),
             Message::Connections(_) | Message::Kept(_) => "connections".into(),
             Message::Unanswered(_) => "unanswered test".into(),
+            Message::Ports(_) | Message::TestMe | Message::Tested { .. } => "ports".into(),
             Message::GatewaySilent(_) => "silent gateway".into(),
             Message::GatewayAnswered(_) => "answer of the gateway".into(),
             Message::Missing(_) | Message::Relayed(_) | Message::RelayedMove(..) => "relay".into(),

@@ -22,6 +22,7 @@ use haclusterd_proto::join::{self, JoinRefusal, JoinReply, JoinRequest, Welcome}
 use haclusterd_proto::key::PublicKey;
 use haclusterd_proto::member::{CheckState, MemberRecord, SignedRecord};
 use haclusterd_proto::packet::{Entry, Have, List, Packet};
+use haclusterd_proto::ports::{Grade, PortReport, PortState};
 use haclusterd_proto::reach::{Access, PortTest, Reach, Serving};
 use haclusterd_proto::readiness::{Readiness, RouterRank};
 use haclusterd_proto::service::Protocol;
@@ -131,7 +132,7 @@ fn answers() -> impl Iterator<Item = Message> {
     })
 }
 
-fn reports() -> [Message; 8] {
+fn reports() -> [Message; 11] {
     let vip = VipId(1);
     let socket = address("10.0.0.11:443");
     let mac = MacAddr([2, 3, 4, 5, 6, 7]);
@@ -159,6 +160,17 @@ fn reports() -> [Message; 8] {
         Message::Unanswered(socket.ip()),
         Message::GatewaySilent("gateway".into()),
         Message::GatewayAnswered(GatewayAnswer { check: "gateway".into(), asked_ms: 300, answered_ms: 2 }),
+        Message::Ports(PortReport(vec![(
+            vip,
+            PortState {
+                needed: [80, 443].into(),
+                open: [80].into(),
+                grade: Grade::Lacking,
+                was_unreachable: true,
+            },
+        )])),
+        Message::TestMe,
+        Message::Tested { has_passed: true },
     ]
 }
 
@@ -221,6 +233,9 @@ fn add_packets(examples: &mut Examples) {
             Message::Overrule(..) => "overrule",
             Message::Kept(_) => "kept",
             Message::Unanswered(_) => "unanswered",
+            Message::Ports(_) => "ports",
+            Message::TestMe => "test me",
+            Message::Tested { .. } => "tested",
             Message::GatewaySilent(_) => "gateway silent",
             Message::GatewayAnswered(_) => "gateway answered",
             Message::Move(_) => "move",

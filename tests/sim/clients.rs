@@ -42,15 +42,9 @@ impl ClientWatcher {
         if self.sample_start.is_none_or(|start| now < start) {
             return;
         }
-        let at_port = |port| {
-            let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port);
-            self.sockets.get(&SocketAddr::new(server.ip(), port)).or(self.sockets.get(&any)).copied()
-        };
-        let only_answers_count = server.port() == 443 && at_port(443).is_none();
-        let Some(vip) = at_port(if only_answers_count { 0 } else { server.port() }) else { return };
+        let any = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), server.port());
+        let Some(&vip) = self.sockets.get(&server).or(self.sockets.get(&any)) else { return };
         let traffic = match (is_accepted, self.nodes.contains(&client)) {
-            (true, false) if only_answers_count => Traffic::HttpsServed,
-            _ if only_answers_count => return,
             (true, true) => Traffic::NodeServed,
             (true, false) => Traffic::ClientServed,
             (false, true) => Traffic::NodeIgnored,

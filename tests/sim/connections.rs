@@ -6,11 +6,16 @@ use haclusterd_engine::Input;
 use haclusterd_engine::reach::{Attempt, PortTarget};
 use haclusterd_proto::reach::{Access, PortTest};
 use haclusterd_proto::{NodeId, VipId};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 pub(crate) const PORT: u16 = 80;
 pub const HTTPS_PORT: u16 = 443;
+/// It is always open, but belongs to no VIP.
+pub const STATISTICS_PORT: u16 = 8404;
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
+/// No service listens there.
+const ANY_PORT: u16 = 9;
 const ANSWER_TIMEOUT: Micros = 500 * MS;
 
 /// The connections that a host's firewall admits to its web server.
@@ -28,6 +33,8 @@ pub enum Firewall {
     VipsOnlyForHttpsFromClients,
     /// It drops the port tests of all subnets except the first one.
     OnlyInside,
+    /// It drops all connections to port 443.
+    NoHttps,
     /// It drops all connections.
     Closed,
     /// It refuses all connections.
@@ -72,19 +79,26 @@ impl World {
         holders.contains(&host).then_some((host, ip.into()))
     }
 
-    /// `from`: the host that connects. `None`: a client.
-    fn connect(&mut self, from: Option<usize>, to: usize, ip: IpAddr, port: u16) -> Access {
+    /// `from`: the host that sends. `None`: a client.
+    fn has_path(&self, from: Option<usize>, to: usize) -> bool {
         let forwards = |at: usize| self.hosts[at].switch_port == SwitchPort::Forwards;
         let has_path = match from {
             Some(from) => self.reaches(from, to) && self.reaches(to, from) && forwards(from) && forwards(to),
             None => self.hosts[to].switch_port != SwitchPort::Blocks,
         };
-        let host = &mut self.hosts[to];
-        if !has_path || !host.link || host.is_off {
+        has_path && self.hosts[to].link && !self.hosts[to].is_off
+    }
+
+    /// `from`: the host that connects. `None`: a client.
+    fn connect(&mut self, from: Option<usize>, to: usize, ip: IpAddr, port: u16) -> Access {
+        if !self.has_path(from, to) {
             return Access::Silent;
         }
+
+        let host = &mut self.hosts[to];
         let access = match host.firewall {
-            _ if ![PORT, HTTPS_PORT].contains(&port) => Access::Accepted,
+            _ if port == STATISTICS_PORT => Access::Accepted,
+            Firewall::NoHttps if port == HTTPS_PORT => Access::Dropped,
             Firewall::Closed => Access::Dropped,
             Firewall::OnlyFromClients if from.is_some() => Access::Dropped,
             Firewall::OnlyToVips if ip == address(to) => Access::Dropped,
@@ -97,10 +111,10 @@ impl World {
                 Access::Dropped
             }
             Firewall::Rejects => Access::Refused,
-            _ if host.healthy => Access::Accepted,
+            _ if host.healthy && host.ports.contains(&port) => Access::Accepted,
             _ => Access::Refused,
         };
-        host.https_tests += u32::from(from.is_some() && port == HTTPS_PORT && access == Access::Accepted);
+        host.tests += u32::from(from.is_some());
         host.clients.note(
             from.map_or(CLIENT, address),
             (ip, port).into(),
@@ -126,9 +140,9 @@ impl World {
             }
     }
 
-    fn connect_to_node(&mut self, from: usize, node: NodeId) -> Access {
+    fn connect_to_node(&mut self, from: usize, node: NodeId, port: u16) -> Access {
         match self.hosts.iter().position(|host| host.id() == node) {
-            Some(to) => self.connect(Some(from), to, address(to), PORT),
+            Some(to) => self.connect(Some(from), to, address(to), port),
             None => Access::Silent,
         }
     }
@@ -137,24 +151,28 @@ impl World {
     pub(crate) fn test_ports(&mut self, at: usize, from: IpAddr, targets: Vec<PortTarget>) {
         let (mut tests, mut delay) = (Vec::new(), MS);
         for PortTarget { node, address, ports } in targets {
-            let mut access = self.connect_to_node(at, node);
-            let is_outside = from != crate::world::address(at);
-            if is_outside
-                && self.hosts.iter().any(|host| host.id() == node && host.firewall == Firewall::OnlyInside)
-            {
-                access = access.min(Access::Dropped);
-            }
+            let to = self.hosts.iter().position(|host| host.id() == node);
+            let is_filtered = from != crate::world::address(at)
+                && to.is_some_and(|to| self.hosts[to].firewall == Firewall::OnlyInside);
 
-            let by_arp = if access == Access::Silent { Access::Silent } else { Access::Accepted };
+            let mut slowest = 0;
             for (port, _) in ports {
+                let access = if is_filtered { Access::Dropped } else { self.connect_to_node(at, node, port) };
                 tests.push(PortTest {
                     node,
                     socket: (address, port).into(),
                     access: access.max(Access::Dropped),
                 });
+                slowest = slowest.max(time_for(access));
             }
+
+            let by_arp = if to.is_some_and(|to| self.has_path(Some(at), to)) {
+                Access::Accepted
+            } else {
+                Access::Silent
+            };
             tests.push(PortTest { node, socket: (address, 0).into(), access: by_arp });
-            delay = delay.max(time_for(access) + time_for(by_arp));
+            delay = delay.max(slowest + time_for(by_arp));
         }
         let tests = self.has_neighbor(at).then_some(tests);
         if tests.is_none() {
@@ -168,38 +186,57 @@ impl World {
         self.schedule_input(at, delay, Input::PortsTested { from, tests });
     }
 
-    /// Performs `Action::TryVip`. `must_be_open`: a node accepts the port at its own address.
+    /// Performs `Action::ProbePorts`.
+    pub(crate) fn probe_ports(&mut self, at: usize, vip: VipId, ports: &BTreeSet<u16>) {
+        let Some((to, ip)) = self.destination(vip) else { return };
+        for &port in ports {
+            if self.connect(Some(at), to, ip, port) == Access::Accepted {
+                self.schedule_input(at, MS, Input::PortAccepted(vip));
+            }
+        }
+    }
+
+    /// Performs `Action::TryVip`.
     pub(crate) fn try_vip(
         &mut self,
         at: usize,
         vip: VipId,
         members: &[(NodeId, IpAddr)],
         sockets: &[SocketAddr],
-        must_be_open: bool,
+        open: &[SocketAddr],
     ) {
-        if self.first_vip.is_none() {
-            return self.try_vip_without_address(at, vip, members);
-        }
-        let (access, slowest) = match self.destination(vip) {
-            Some((to, ip)) if !self.hosts[at].cannot_reach_vips => {
-                let http = self.connect(Some(at), to, ip, PORT);
-                let has_https = sockets.iter().any(|socket| socket.port() == HTTPS_PORT);
-                let https = if has_https { self.connect(Some(at), to, ip, HTTPS_PORT) } else { http };
-                (http.max(https), http.min(https))
+        let Some(own_ip) = self.ip_of(vip) else { return self.try_vip_without_address(at, vip, members) };
+        let destination = self.destination(vip).filter(|_| !self.hosts[at].cannot_reach_vips);
+        let is_there = destination.is_some_and(|(to, _)| self.has_path(Some(at), to));
+
+        let (mut accepted, mut is_missed, mut slowest) = (Vec::new(), false, Access::Accepted);
+        for socket in sockets.iter().map(|socket| SocketAddr::from((own_ip, socket.port()))) {
+            let access =
+                destination.map_or(Access::Silent, |(to, ip)| self.connect(Some(at), to, ip, socket.port()));
+            if access == Access::Accepted {
+                accepted.push(socket);
+            } else {
+                is_missed |= open.contains(&socket);
             }
-            _ => (Access::Silent, Access::Silent),
-        };
-        if access == Access::Accepted {
+            slowest = slowest.min(access);
+        }
+
+        if !is_missed && !accepted.is_empty() {
             let attempt = Attempt::Reached;
-            return self.schedule_input(at, time_for(slowest), Input::Tried { vip, attempt });
+            return self.schedule_input(at, time_for(slowest), Input::Tried { vip, attempt, accepted });
         }
         // Without a port, the daemon only asks by ARP.
-        if sockets.is_empty() && self.cloud.is_none() && access > Access::Silent {
-            return self.schedule_input(at, MS, Input::Tried { vip, attempt: Attempt::Answered });
+        if sockets.is_empty() {
+            let attempt = if self.cloud.is_some() { Attempt::Unknown } else { Attempt::Answered };
+            if is_there || self.cloud.is_some() {
+                return self.schedule_input(at, MS, Input::Tried { vip, attempt, accepted });
+            }
+            slowest = Access::Silent;
         }
+
         let (mut reaches, mut worst) = (Vec::new(), Access::Accepted);
         for (node, _) in members {
-            let access = self.connect_to_node(at, *node);
+            let access = self.connect_to_node(at, *node, sockets.first().map_or(ANY_PORT, SocketAddr::port));
             worst = worst.min(access);
             if access > Access::Dropped {
                 reaches.push(*node);
@@ -207,10 +244,10 @@ impl World {
         }
         let attempt = match self.cloud {
             None if !self.has_neighbor(at) => Attempt::Unknown,
-            None if access > Access::Silent && !must_be_open => Attempt::Closed { reaches },
+            None if is_there && !is_missed => Attempt::Closed { reaches },
             _ => Attempt::Missed { reaches },
         };
-        self.schedule_input(at, time_for(access) + time_for(worst), Input::Tried { vip, attempt });
+        self.schedule_input(at, time_for(slowest) + time_for(worst), Input::Tried { vip, attempt, accepted });
     }
 
     fn try_vip_without_address(&mut self, at: usize, vip: VipId, members: &[(NodeId, IpAddr)]) {
@@ -219,6 +256,6 @@ impl World {
             true => Attempt::Missed { reaches: members.iter().map(|(node, _)| *node).collect() },
             false => Attempt::Reached,
         };
-        self.schedule_input(at, MS, Input::Tried { vip, attempt });
+        self.schedule_input(at, MS, Input::Tried { vip, attempt, accepted: Vec::new() });
     }
 }

@@ -2,6 +2,7 @@
 
 use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
+use haclusterd_proto::control::NodeCommand;
 use haclusterd_sim::connections::SwitchPort::{self, Blocks, Forwards, Isolated, OnlyClients};
 use haclusterd_sim::world::{MS, SECOND};
 
@@ -62,6 +63,8 @@ fn vip_that_an_operator_has_moved_leaves_a_dead_port_for_good() {
 fn vip_does_not_return_to_a_dead_port_on_a_private_vlan() {
     let mut site = site(3, 0);
     set_ports(&mut site, 0..3, Isolated);
+    // Otherwise, it may get the VIP first, and hand it on.
+    site.command(2, &NodeCommand::Standby { on: true, force: false }).unwrap();
     site.run(10 * SECOND);
     site.move_to(1, true).unwrap();
     site.until_served_by(1, SECOND);

@@ -50,12 +50,13 @@ fn handover_after_a_fault_needs_no_proof() {
     site.until(2 * SECOND, |site| site.owners() == [0, 1, 0]);
 }
 
-/// The check of n0 fails, and only watches a process.
+/// The check of n0 fails, and only watches a process. No port shows when that is ready.
 fn with_stopped_process(plan: Plan) -> Site {
     let mut site = Site::new(plan, None, PRIVATE);
     site.world.adjust = |at, config| {
         config.record.base_priority = 150 - 10 * at as u8;
         config.vips[0].start_time = Duration::from_secs(3);
+        config.vips[0].ports.are_binding = false;
     };
     (0..2).for_each(|at| site.world.reload(at));
     site.world.set_health(0, false);
@@ -84,6 +85,7 @@ fn failback_after_a_boot_only_waits_for_a_proxy() {
             site.world.adjust = |at, config| {
                 config.record.base_priority = 150 - 10 * at as u8;
                 config.vips[0].start_time = Duration::from_secs(3);
+                config.vips[0].ports.are_binding = false;
                 config.vips[0].starts_with_daemon = true;
             };
             site.world.reload(1);

@@ -1,27 +1,24 @@
 //! Behind firewalls, `status` shows what a client finds, and the VIP only moves if clients are not served.
 
 use super::clusters::one_vip;
-use super::sites::{PRIVATE, PUBLIC, ROUTED, Site};
+use super::sites::{NEXT_CONNECTION, PRIVATE, PUBLIC, ROUTED, Site};
 use haclusterd_engine::Input;
-use haclusterd_engine::health::{Outage, Outcome};
 use haclusterd_engine::reach::Traffic;
 use haclusterd_proto::cloud::Cloud::{Aws, Azure};
-use haclusterd_proto::cluster::{Message, Observation};
+use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::{NodeCommand, VipState};
 use haclusterd_proto::summary::State;
-use haclusterd_sim::connections::{Firewall, HTTPS_PORT};
-use haclusterd_sim::world::{Micros, Plan, SECOND};
+use haclusterd_sim::connections::{Firewall, HTTPS_PORT, STATISTICS_PORT};
+use haclusterd_sim::world::{Plan, SECOND};
 use std::time::Duration;
 
 const DOUBTFUL: &str = "other nodes cannot connect to it";
-/// An observer's next attempt has a result within this time.
-const NEXT_ATTEMPT: Micros = 2 * SECOND;
 
 #[test]
 fn backup_with_a_closed_port_is_reported_and_passed_over() {
     let mut site = Site::on_lan(1);
     site.set_firewall([1], Firewall::Closed);
-    site.until(5 * SECOND, |site| site.all_warn("n1 cannot take over vip1000"));
+    site.until(NEXT_CONNECTION + 5 * SECOND, |site| site.all_warn("n1 cannot take over vip1000"));
     assert_eq!(site.status(0).next_owner.unwrap(), "n2");
     assert!(site.move_to(1, false).unwrap_err().contains("--force"));
     site.world.set_health(0, false);
@@ -51,7 +48,7 @@ fn owner_that_serves_no_client_loses_the_vip() {
         for mut site in [Site::on_lan(1), Site::in_cloud(Aws, PRIVATE), Site::in_cloud(Azure, ROUTED)] {
             site.has_client = has_client;
             site.set_firewall([0], Firewall::Closed);
-            site.until(11 * SECOND, |site| site.all_show(VipState::Unreachable));
+            site.until(NEXT_CONNECTION + 9 * SECOND, |site| site.all_show(VipState::Unreachable));
             site.has_client = true;
             site.until_served_by(1, 4 * SECOND);
             site.stays_served_by(1, 10 * SECOND);
@@ -65,7 +62,7 @@ fn vip_is_only_logged_as_reachable_again_if_its_owner_has_recovered() {
         for recovers in [false, true] {
             let mut site = Site::on_lan(seed);
             site.set_firewall([0], Firewall::Closed);
-            site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
+            site.until(NEXT_CONNECTION + 9 * SECOND, |site| site.all_show(VipState::Unreachable));
             if recovers {
                 site.set_firewall([0], Firewall::Open);
             }
@@ -99,7 +96,7 @@ fn served_clients_count_although_nodes_cannot_reach_the_vip() {
         let mut site = Site::in_cloud(vendor, ip);
         site.has_client = false;
         site.world.hosts.iter_mut().for_each(|host| host.cannot_reach_vips = true);
-        site.until(10 * SECOND, |site| site.all_warn(DOUBTFUL));
+        site.until(NEXT_CONNECTION + 8 * SECOND, |site| site.all_warn(DOUBTFUL));
         site.stays(10 * SECOND, |site| site.all_warn("the cloud's firewall rules"));
         site.has_client = true;
         site.until(SECOND, Site::is_ok);
@@ -113,7 +110,8 @@ fn served_clients_count_although_nodes_cannot_reach_the_vip() {
 fn client_that_is_lost_soon_after_all_firewalls_have_changed_moves_the_vip() {
     let mut site = Site::on_lan(1);
     site.set_firewall(0..3, Firewall::OnlyFromClients);
-    site.stays_served_by(0, 8 * SECOND);
+    site.until(NEXT_CONNECTION + 5 * SECOND, |site| !site.status(2).unverified.is_empty());
+    site.stays_served_by(0, 4 * SECOND);
     site.set_firewall([0], Firewall::Closed);
     site.until_served_by(1, 10 * SECOND);
 }
@@ -125,11 +123,13 @@ fn closed_port_is_noticed_behind_firewalls_that_only_open_the_vip() {
     for second in 3..8 {
         let mut site = Site::on_lan(1);
         site.set_firewall(0..3, Firewall::OnlyToVips);
-        site.stays_served_by(0, 7 * SECOND);
+        site.stays_served_by(0, NEXT_CONNECTION + 5 * SECOND);
         assert!(site.is_ok());
         assert_eq!(site.status(2).unverified, ["n1", "n2"]);
         site.has_client = false;
         site.set_firewall([0], Firewall::Closed);
+        let tests = site.world.hosts[0].tests;
+        site.until(NEXT_CONNECTION, |site| site.world.hosts[0].tests > tests);
         site.run(second * SECOND);
         site.world.note("reports are lost");
         site.world.loses = |message| matches!(message, Message::Reach(_) | Message::Observation(_));
@@ -181,117 +181,73 @@ fn port_that_was_never_open_in_a_second_subnet_changes_no_rank() {
     assert!(site.all_warn("n0 cannot take over"));
 }
 
-fn name_proxy(site: &mut Site, at: usize) {
-    let vip = site.world.vips()[0];
-    site.world.feed(at, Input::Proxied(vec![(vip, true)]));
-}
-
 #[test]
-fn vip_of_nginx_does_not_depend_on_port_80_of_another_proxy() {
+fn ports_that_are_not_binding_are_not_tested() {
     let mut site = Site::on_lan(1);
-    let vip = site.world.vips()[0];
-    (0..3).for_each(|at| site.world.feed(at, Input::Proxied(vec![(vip, false)])));
-
-    site.set_firewall([1], Firewall::Closed);
-    site.stays(10 * SECOND, |site| site.status(0).blocked.is_empty());
-}
-
-#[test]
-fn vip_without_nginx_only_depends_on_port_80_if_its_proxy_listens_there() {
-    let mut site = Site::on_lan(1);
-    site.world.adjust = |_, config| config.vips[0].ignores_nginx = true;
+    site.world.adjust = |_, config| config.vips[0].ports.are_binding = false;
     (0..3).for_each(|at| site.world.reload(at));
+    site.run(3 * SECOND);
+
+    let tests = |site: &Site| site.world.hosts.iter().map(|host| host.tests).sum::<u32>();
+    let before = tests(&site);
     site.set_firewall([1], Firewall::Closed);
-    site.stays(10 * SECOND, |site| site.status(0).blocked.is_empty());
-
-    (0..3).for_each(|at| name_proxy(&mut site, at));
-    site.until(5 * SECOND, |site| site.all_warn("n1 cannot take over vip1000"));
+    site.stays(40 * SECOND, |site| site.is_ok() && tests(site) == before);
 }
 
 #[test]
-fn port_of_a_proxy_may_be_closed_on_all_nodes() {
-    let mut site = Site::on_lan(1);
-    (0..3).for_each(|at| name_proxy(&mut site, at));
-    site.set_firewall(0..3, Firewall::Closed);
-    site.run(30 * SECOND);
-
-    site.stays(10 * SECOND, |site| site.all_show(VipState::Active) && site.is_ok());
-    assert_eq!(site.owners(), [0]);
-}
-
-/// A site whose proxy is only checked by its process. Its nodes have tested the VIP.
-fn with_proxy(nodes: usize) -> Site {
-    let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
-    (0..nodes).for_each(|at| name_proxy(&mut site, at));
-    site.run(5 * SECOND);
-    site
-}
-
-#[test]
-fn waiting_connections_only_excuse_a_proxy() {
-    for (mut site, owners) in [(with_proxy(2), &[0][..]), (with_proxy(3), &[0]), (Site::on_lan(1), &[0, 1])] {
+fn owner_keeps_the_vip_as_long_as_a_full_queue_explains_missing_answers() {
+    for nodes in [2, 3] {
+        let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
         let vip = site.world.vips()[0];
         site.set_firewall([0], Firewall::Closed);
-        for _ in 0..15 {
+        for _ in 0..25 {
             site.world.feed(0, Input::Traffic(vec![(vip, Traffic::Queued)]));
-            site.run(2 * SECOND);
+            site.stays(2 * SECOND, |site| site.owners() == [0] && site.all_show(VipState::Active));
         }
-        assert!(site.owners() == owners && site.all_show(VipState::Active), "{:?}", site.owners());
 
         // Without a queue, it is a firewall.
         site.until_served_by(1, 15 * SECOND);
     }
 }
 
-/// The clients that still try port 80 get no answer. The third node may be a witness, which knows of no proxy.
 #[test]
-fn vip_of_a_proxy_may_only_be_open_for_https() {
-    for proxies in [3, 2] {
-        // Outside the hosts' subnets, the port is not tested.
-        let tests = proxies - 1;
-        for (mut site, tests) in [
-            (Site::on_lan(1), tests),
-            (Site::in_cloud(Azure, PRIVATE), tests),
-            (Site::in_cloud(Azure, ROUTED), 0),
-        ] {
-            site.set_firewall([0], Firewall::VipsOnlyForHttps);
-            site.run(SECOND / 10);
-            (0..proxies).for_each(|at| name_proxy(&mut site, at));
-            site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
-            assert_eq!(site.world.hosts[0].https_tests as usize, tests, "one for each observer");
-
-            // Only ports in the VIP's subnet block a node.
-            if site.world.cloud.is_none() {
-                site.set_firewall([1], Firewall::Closed);
-                site.until(8 * SECOND, |site| site.all_warn("n1 cannot take over"));
-            }
-        }
-    }
+fn full_queue_does_not_excuse_a_failed_check() {
+    let mut site = Site::on_lan(1);
+    site.world.feed(0, Input::Traffic(vec![(site.world.vips()[0], Traffic::Queued)]));
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND);
 }
 
-/// A site whose hosts have had these firewalls ever since their daemons found the proxy.
-fn with_proxy_behind(firewalls: &[Firewall], prepare: impl Fn(&mut Site)) -> Site {
-    let mut site = Site::new(one_vip(1, firewalls.len()), None, PRIVATE);
-    prepare(&mut site);
-    for (at, firewall) in firewalls.iter().enumerate() {
-        site.set_firewall([at], *firewall);
-    }
-
-    site.run(SECOND / 10);
-    (0..firewalls.len()).for_each(|at| name_proxy(&mut site, at));
+/// A site whose hosts have always listened on both web ports, behind these firewalls.
+fn behind(firewalls: &[Firewall], client_port: Option<u16>) -> Site {
+    let mut site = Site::start(one_vip(1, firewalls.len()), None, PRIVATE, |world| {
+        for (host, firewall) in world.hosts.iter_mut().zip(firewalls) {
+            (host.firewall, host.ports) = (*firewall, vec![80, HTTPS_PORT]);
+        }
+    });
+    (site.has_client, site.client_port) = (client_port.is_some(), client_port.unwrap_or_default());
+    site.until(12 * SECOND, |site| site.owners() == [0]);
     site
 }
 
+/// T5. The clients that still try port 80 get no answer.
 #[test]
-fn vip_of_a_proxy_moves_if_neither_web_port_was_ever_open_on_it() {
+fn vip_may_only_be_open_for_https() {
+    for (nodes, client_port) in [(2, None), (2, Some(80)), (3, Some(80)), (3, Some(HTTPS_PORT))] {
+        let mut site = behind(&vec![Firewall::VipsOnlyForHttps; nodes], client_port);
+        site.run(12 * SECOND);
+        site.stays(60 * SECOND, |site| site.is_ok() && site.owners() == [0]);
+    }
+}
+
+#[test]
+fn vip_moves_if_no_port_was_ever_open_on_it() {
     for others in [Firewall::Open, Firewall::VipsOnlyForHttps] {
-        // At port 8404, a monitor reads the proxy's statistics.
-        for (nodes, port) in [(2, None), (2, Some(80)), (2, Some(8404)), (3, None), (3, Some(HTTPS_PORT))] {
-            let firewalls = [Firewall::NotToVips, others, others];
-            let mut site = with_proxy_behind(&firewalls[..nodes], |site| {
-                (site.has_client, site.client_port) = (port.is_some(), port.unwrap_or_default());
-            });
-            site.until(15 * SECOND, |site| site.owners() == [0, 1]);
+        for (nodes, port) in
+            [(2, None), (2, Some(80)), (2, Some(STATISTICS_PORT)), (3, None), (3, Some(HTTPS_PORT))]
+        {
+            let mut site = behind(&[Firewall::NotToVips, others, others][..nodes], port);
+            site.until(20 * SECOND, |site| site.owners() == [0, 1]);
 
             (site.has_client, site.client_port) = (true, HTTPS_PORT);
             site.run(2 * SECOND);
@@ -303,19 +259,16 @@ fn vip_of_a_proxy_moves_if_neither_web_port_was_ever_open_on_it() {
 
 /// As behind port security, the owner sees neither clients nor observers.
 #[test]
-fn vip_of_a_proxy_moves_if_no_connection_has_ever_arrived() {
-    let mut site = with_proxy_behind(&[Firewall::Open; 3], |site| {
-        site.has_client = false;
-        site.world.hosts.iter_mut().for_each(|host| host.cannot_reach_vips = true);
-    });
+fn vip_moves_if_no_connection_has_ever_arrived() {
+    let mut site = behind(&[Firewall::Open; 3], None);
+    site.world.hosts.iter_mut().for_each(|host| host.cannot_reach_vips = true);
     site.until(20 * SECOND, |site| site.owners() == [0, 1]);
 }
 
 #[test]
-fn next_owner_of_a_vip_for_https_is_tried_too() {
-    let firewalls = [Firewall::VipsOnlyForHttps, Firewall::NotToVips];
-    let mut site = with_proxy_behind(&firewalls, |site| site.client_port = HTTPS_PORT);
-    site.stays_served_by(0, 10 * SECOND);
+fn next_owner_is_tried_at_once() {
+    let mut site = behind(&[Firewall::VipsOnlyForHttps, Firewall::NotToVips], Some(HTTPS_PORT));
+    site.run(10 * SECOND);
     site.move_to(1, false).unwrap();
 
     site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
@@ -323,24 +276,9 @@ fn next_owner_of_a_vip_for_https_is_tried_too() {
 }
 
 #[test]
-fn earlier_owner_of_a_vip_for_https_is_tried_again() {
-    let firewalls = [Firewall::VipsOnlyForHttps; 2];
-    let mut site = with_proxy_behind(&firewalls, |site| site.client_port = HTTPS_PORT);
-    site.stays_served_by(0, 10 * SECOND);
-    site.move_to(1, false).unwrap();
-    site.run(10 * SECOND);
-
-    site.set_firewall([0], Firewall::NotToVips);
-    site.move_to(0, false).unwrap();
-    site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
-    site.until_served_by(1, 5 * SECOND);
-}
-
-#[test]
-fn vip_of_a_proxy_may_only_be_open_for_clients_with_https() {
+fn vip_may_only_be_open_for_clients_with_https() {
     for nodes in [2, 3] {
-        let firewalls = vec![Firewall::VipsOnlyForHttpsFromClients; nodes];
-        let mut site = with_proxy_behind(&firewalls, |site| site.client_port = HTTPS_PORT);
+        let mut site = behind(&vec![Firewall::VipsOnlyForHttpsFromClients; nodes], Some(HTTPS_PORT));
         site.stays_served_by(0, 30 * SECOND);
 
         site.move_to(1, false).unwrap();
@@ -351,261 +289,161 @@ fn vip_of_a_proxy_may_only_be_open_for_clients_with_https() {
 }
 
 #[test]
-fn observer_that_knows_of_no_proxy_does_not_judge_by_its_unused_port() {
-    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
-    site.has_client = false;
-    site.set_firewall([0], Firewall::VipsOnlyForHttps);
-    site.run(SECOND / 10);
-    name_proxy(&mut site, 0);
-    site.world.feed(1, Input::Sockets(Vec::new()));
-
-    site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
-}
-
-#[test]
-fn owner_is_judged_by_a_proxys_port_that_is_only_open_on_another_node() {
+fn owner_is_judged_by_a_port_that_is_only_open_on_another_node() {
     for nodes in [2, 3] {
-        let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
-        site.set_firewall([0], Firewall::Closed);
-        site.run(SECOND / 10);
-        (0..nodes).for_each(|at| name_proxy(&mut site, at));
-
-        site.until_served_by(1, 20 * SECOND);
+        let mut site =
+            behind(&[Firewall::NoHttps, Firewall::Open, Firewall::Open][..nodes], Some(HTTPS_PORT));
+        site.until_served_by(1, 25 * SECOND);
     }
 }
 
+/// T5. The other port may serve all clients, so the VIP stays.
 #[test]
-fn vip_for_https_recovers_when_the_owners_own_port_opens_again() {
-    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
-    site.set_firewall(0..2, Firewall::VipsOnlyForHttps);
-    site.run(SECOND / 10);
-    (0..2).for_each(|at| name_proxy(&mut site, at));
-    site.run(10 * SECOND);
+fn port_that_was_open_on_the_vip_is_missed_on_this_owner_and_the_next() {
+    for first_owner in [0, 1] {
+        let mut site = behind(&[Firewall::Open; 2], None);
+        site.run(12 * SECOND);
+        site.move_to(first_owner, false).unwrap();
+        site.run(10 * SECOND);
 
+        site.set_firewall([0], Firewall::VipsOnlyForHttps);
+        site.move_to(0, false).unwrap();
+        site.until(NEXT_CONNECTION + 9 * SECOND, |site| site.all_warn(DOUBTFUL));
+
+        (site.has_client, site.client_port) = (true, HTTPS_PORT);
+        site.until(SECOND, Site::is_ok);
+        site.stays_served_by(0, 30 * SECOND);
+    }
+}
+
+/// T5
+#[test]
+fn written_port_must_be_open_on_the_vip() {
+    let mut site = behind(&[Firewall::VipsOnlyForHttps, Firewall::Open], None);
+    site.run(20 * SECOND);
+    assert!(site.is_ok());
+
+    site.world.adjust = |at, config| {
+        config.record.base_priority = 150 - 10 * at as u8;
+        config.vips[0].ports.are_written = true;
+    };
+    (0..2).for_each(|at| site.world.reload(at));
+    site.until(NEXT_CONNECTION + 9 * SECOND, |site| site.all_warn(DOUBTFUL));
+}
+
+#[test]
+fn backup_whose_firewall_closes_https_is_reported_and_ranks_last() {
+    let mut site = behind(&[Firewall::Open; 3], Some(HTTPS_PORT));
+    site.run(12 * SECOND);
+    site.set_firewall([1], Firewall::NoHttps);
+
+    site.until(NEXT_CONNECTION + 5 * SECOND, |site| site.all_warn("cannot connect to 10.0.0.1:443"));
+    assert_eq!(site.status(0).ranking[2].node, "n1");
+    assert!(site.status(0).closed_ports[0].is_filtered);
+}
+
+/// T7: a rate limit of 25 connections a minute must leave room for visitors.
+#[test]
+fn open_port_gets_one_test_in_15_seconds_for_each_address() {
+    for plan in [one_vip(1, 2), one_vip(2, 3), Plan { witness: true, ..one_vip(3, 3) }, one_vip(4, 5)] {
+        let mut site = Site::new(plan, None, PRIVATE);
+        site.run(20 * SECOND);
+        site.world.hosts.iter_mut().for_each(|host| host.tests = 0);
+        site.run(300 * SECOND);
+
+        let tests = [0, 1].map(|at| site.world.hosts[at].tests);
+        assert!((36..=42).contains(&tests[0]) && (18..=21).contains(&tests[1]), "{tests:?}");
+    }
+}
+
+/// T7: that node would only reach itself.
+#[test]
+fn next_observer_connects_while_the_first_one_finishes_connections() {
+    for seed in 1..=2 {
+        for owner in 1..3 {
+            let mut site = Site::new(one_vip(seed, 3), None, PRIVATE);
+            site.world.shortest_connection = 100 * SECOND;
+            site.world.adjust = |_, config| config.vips[0].finish = Duration::from_secs(600);
+            (0..3).for_each(|at| site.world.reload(at));
+            site.move_to(owner, false).unwrap();
+            site.run(10 * SECOND);
+
+            site.set_firewall([owner], Firewall::NotToVips);
+            site.until(NEXT_CONNECTION + 9 * SECOND, |site| site.all_show(VipState::Unreachable));
+        }
+    }
+}
+
+/// T7, G7: the last regular test was before the firewall closed.
+#[test]
+fn commands_and_failbacks_test_their_target_first() {
+    let standby = NodeCommand::Standby { on: true, force: false };
+    let to_n1 = NodeCommand::Move { vip: "vip1000".into(), to: Some("n1".into()), for_s: None };
+    for (at, command) in [(0, &standby), (0, &to_n1), (1, &to_n1), (2, &to_n1)] {
+        for (firewall, owner) in [(Firewall::Open, 1), (Firewall::Closed, 0), (Firewall::Rejects, 0)] {
+            let mut site = Site::on_lan(1);
+            site.run(3 * SECOND);
+            site.set_firewall([1], firewall);
+
+            // Standby may also find the third node.
+            let result = site.command(at, command);
+            site.run(SECOND);
+            let is_third = *command == standby && owner == 0 && result.is_ok();
+            assert_eq!(
+                site.answered_by(),
+                Some(if is_third { 2 } else { owner }),
+                "{command:?} on n{at}: {result:?}"
+            );
+        }
+    }
+
+    let mut site = Site::on_lan(1);
+    site.command(0, &standby).unwrap();
+    site.run(5 * SECOND);
     site.set_firewall([0], Firewall::Closed);
-    site.until(20 * SECOND, |site| site.all_show(VipState::Unreachable));
-    site.set_firewall([0], Firewall::VipsOnlyForHttps);
-    site.run(10 * SECOND);
-
-    site.stays(20 * SECOND, |site| site.all_show(VipState::Active) && !site.all_warn(DOUBTFUL));
+    site.command(0, &NodeCommand::Standby { on: false, force: false }).unwrap();
+    site.stays_served_by(1, 30 * SECOND);
 }
 
-#[test]
-fn served_client_shows_that_a_proxys_port_is_open_on_the_vip() {
-    for nodes in [2, 3] {
-        let mut site = Site::new(one_vip(1, nodes), None, PRIVATE);
-        site.set_firewall(0..nodes, Firewall::VipsOnlyFromClients);
-        site.run(SECOND / 10);
-        (0..nodes).for_each(|at| name_proxy(&mut site, at));
-        site.stays_served_by(0, 20 * SECOND);
-
-        site.set_firewall([0], Firewall::NotToVips);
-        site.until_served_by(1, 20 * SECOND);
-    }
-}
-
-#[test]
-fn owner_that_has_restarted_learns_again_that_its_proxys_port_was_open() {
-    let mut site = with_proxy(2);
-    site.world.request_restart(0);
-    site.world.start(0);
-    name_proxy(&mut site, 0);
-    site.run(15 * SECOND);
-    assert_eq!(site.owners(), [0]);
-
-    site.set_firewall([0], Firewall::VipsOnlyForHttps);
+/// A pair in which n0 has given the VIP away because of this firewall.
+fn pair_after_handover(firewall: Firewall) -> Site {
+    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
+    site.set_firewall([0], firewall);
     site.run(SECOND);
-    site.until_served_by(1, 20 * SECOND);
-}
-
-#[test]
-fn observer_that_has_restarted_learns_again_that_the_proxys_port_was_open() {
-    for nodes in [2, 3] {
-        let mut site = Site::new(Plan { preempt: false, ..one_vip(1, nodes) }, None, PRIVATE);
-        (0..nodes).for_each(|at| name_proxy(&mut site, at));
-        site.run(5 * SECOND);
-
-        site.set_firewall([1], Firewall::VipsOnlyForHttps);
-        site.world.kill(0);
-        site.until(10 * SECOND, |site| site.owners() == [0, 1]);
-
-        site.world.start(0);
-        name_proxy(&mut site, 0);
-        site.until(20 * SECOND, |site| site.owners().len() == 3);
-    }
-}
-
-#[test]
-fn port_of_a_proxy_that_closes_while_the_observer_is_away_judges_the_owner() {
-    let mut site = with_proxy(2);
-    site.world.kill(1);
-    site.set_firewall([0], Firewall::VipsOnlyForHttps);
-    site.run(10 * SECOND);
-
-    site.world.start(1);
-    name_proxy(&mut site, 1);
-    site.until_served_by(1, 20 * SECOND);
-}
-
-/// Otherwise, only a stop of all daemons would end the verdict for a site that has closed that port on purpose.
-#[test]
-fn restarts_make_a_cluster_forget_that_a_proxys_port_was_open() {
-    let mut site = with_proxy(2);
-    (site.has_client, site.client_port) = (true, HTTPS_PORT);
-    site.set_firewall(0..2, Firewall::VipsOnlyForHttps);
-    for at in [0, 1, 0, 1] {
-        site.world.request_restart(at);
-        site.world.start(at);
-        name_proxy(&mut site, at);
-        site.run(15 * SECOND);
-    }
-
-    site.stays(30 * SECOND, |site| site.all_show(VipState::Active));
-}
-
-/// Each daemon restarts while the other one owns the VIP.
-#[test]
-fn switchovers_do_not_keep_a_reminder_alive() {
-    let mut site = with_proxy(2);
-    (site.has_client, site.client_port) = (true, HTTPS_PORT);
-    site.set_firewall(0..2, Firewall::VipsOnlyForHttps);
-    for at in [1, 0, 1, 0] {
-        site.world.request_restart(at);
-        site.world.start(at);
-        name_proxy(&mut site, at);
-        site.run(5 * SECOND);
-
-        site.move_to(at, true).unwrap();
-        site.run(2 * SECOND);
-    }
-
-    site.run(15 * SECOND);
-    site.stays(30 * SECOND, |site| site.all_show(VipState::Active));
-}
-
-/// Another observer's miss begins a new attempt, while the one with port 443 still waits for port 80.
-#[test]
-fn late_answer_of_port_443_does_not_count_for_port_80() {
-    let mut site = with_proxy_behind(&[Firewall::VipsOnlyForHttps; 3], |site| site.has_client = false);
-    site.until(10 * SECOND, |site| site.world.hosts[0].https_tests > 0);
-
-    let (vip, owner) = (site.world.vips()[0], site.world.id(0));
-    for (at, other) in [(1, 2), (2, 1)] {
-        let message = Message::Observation(Observation { vip, owner, missed_ms: Some(0), reaches: vec![] });
-        site.world.feed(at, Input::Message { from: site.world.id(other), message });
-    }
-    site.stays(30 * SECOND, |site| site.all_show(VipState::Active) && site.owners() == [0]);
-}
-
-#[test]
-fn port_of_a_proxy_that_was_open_on_the_vip_also_judges_the_next_owner() {
-    let mut site = with_proxy(2);
-    site.set_firewall([1], Firewall::VipsOnlyForHttps);
-    site.move_to(1, false).unwrap();
-
-    site.until(15 * SECOND, |site| site.all_show(VipState::Unreachable));
-    site.until_served_by(0, 5 * SECOND);
-}
-
-/// Pairs with nginx, with a weighted check and with a proxy, in which n0 has given the VIP away because of this firewall.
-fn pairs_after_handover(firewall: Firewall) -> [Site; 3] {
-    let pair = |weight| Site::new(Plan { weight, ..one_vip(1, 2) }, None, PRIVATE);
-    [pair(0), pair(-60), with_proxy(2)].map(|mut site| {
-        site.set_firewall([0], firewall);
-        site.run(SECOND);
-        site.until_served_by(1, 20 * SECOND);
-        site.stays_served_by(1, 10 * SECOND);
-        site
-    })
-}
-
-fn https_pair_after_handover() -> Site {
-    let mut site = with_proxy_behind(&[Firewall::NotToVips, Firewall::VipsOnlyForHttps], |site| {
-        site.client_port = HTTPS_PORT
-    });
-    site.until_served_by(1, 20 * SECOND);
+    site.until_served_by(1, 30 * SECOND);
     site.stays_served_by(1, 10 * SECOND);
     site
 }
 
-/// The check also says that the service is gone, because with a weight, its failure alone is only a flaw.
-fn kill_service(site: &mut Site, at: usize) {
-    site.world.set_health(at, false);
-
-    let outage = Outage { dead: site.world.vips().into_iter().collect(), ..Outage::default() };
-    let outcome = Outcome::Outage("killed".into(), outage);
-    site.world.feed(at, Input::Check { name: "nginx".into(), part: String::new(), outcome });
-}
-
-/// G10
+/// T6
 #[test]
-fn unreachable_node_that_has_recovered_only_takes_the_vip_back_from_a_dead_service() {
-    for mut site in pairs_after_handover(Firewall::Closed) {
-        site.set_firewall([0], Firewall::Open);
-        site.stays_served_by(1, 20 * SECOND);
-
-        kill_service(&mut site, 1);
-        site.until_served_by(0, NEXT_ATTEMPT);
-    }
-}
-
-/// A check of the gateway or of a side server fails like this.
-#[test]
-fn unreachable_node_does_not_take_the_vip_back_from_an_owner_that_still_answers() {
-    for mut site in pairs_after_handover(Firewall::NotToVips) {
-        kill_service(&mut site, 1);
-        site.world.hosts[1].healthy = true;
-
-        site.stays_served_by(1, 15 * SECOND);
-        site.set_firewall([1], Firewall::VipsOnlyFromClients);
-        site.world.set_health(1, true);
-        site.stays_served_by(1, 15 * SECOND);
-
-        kill_service(&mut site, 1);
-        site.world.hosts[1].healthy = true;
-        site.stays_served_by(1, 15 * SECOND);
-    }
-}
-
-fn pair_that_finishes() -> Site {
-    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
-    site.world.adjust = |at, config| {
-        config.record.base_priority = 150 - 10 * at as u8;
-        config.vips[0].finish = Duration::from_secs(600);
-    };
-    site.world.shortest_connection = 100 * SECOND;
-    (0..2).for_each(|at| site.world.reload(at));
-    site
-}
-
-#[test]
-fn node_that_finishes_connections_only_takes_the_vip_back_if_the_owner_refuses_tests() {
-    let mut site = pair_that_finishes();
-    site.set_firewall([0], Firewall::NotToVips);
-    site.run(SECOND);
-    site.until_served_by(1, 20 * SECOND);
+fn node_that_was_unreachable_only_takes_the_vip_from_a_dead_owner_and_gives_it_back() {
+    let mut site = pair_after_handover(Firewall::Closed);
     site.set_firewall([0], Firewall::Open);
+    site.stays_served_by(1, 20 * SECOND);
+    assert!(site.status(1).blocked == ["n0"] && site.warnings(0).concat().contains("clear-failures n0"));
+    assert!(site.move_to(0, false).unwrap_err().contains("clear-failures"));
 
-    kill_service(&mut site, 1);
-    site.world.hosts[1].healthy = true;
-    site.stays_served_by(1, 8 * SECOND);
-    assert!(!site.status(0).finishing.is_empty());
+    site.world.set_health(1, false);
+    site.until_served_by(0, SECOND);
+    site.stays_served_by(0, 20 * SECOND);
 
-    kill_service(&mut site, 1);
-    site.until_served_by(0, 2 * NEXT_ATTEMPT);
+    site.world.set_health(1, true);
+    site.until_served_by(1, SECOND);
+    site.stays_served_by(1, 540 * SECOND);
+    site.until_served_by(0, 15 * SECOND);
 }
 
 #[test]
 fn restart_of_the_service_moves_nothing_to_a_node_whose_firewall_stays_closed() {
-    for mut site in pairs_after_handover(Firewall::Closed) {
-        for seconds in [1, 15] {
-            kill_service(&mut site, 1);
-            site.run(seconds * SECOND);
-            site.world.set_health(1, true);
-            site.until_served_by(1, SECOND);
-        }
-        assert_eq!(site.owners(), [0, 1]);
+    let mut site = pair_after_handover(Firewall::Closed);
+    for seconds in [1, 15] {
+        site.world.set_health(1, false);
+        site.run(seconds * SECOND);
+        site.world.set_health(1, true);
+        site.until_served_by(1, SECOND);
     }
+    assert_eq!(site.owners(), [0, 1]);
 }
 
 #[test]
@@ -623,226 +461,51 @@ fn routed_vip_does_not_return_to_a_node_whose_firewall_stays_closed() {
     assert_eq!(site.owners(), [0, 1]);
 }
 
+/// T6
 #[test]
-fn node_that_takes_back_a_closed_vip_hands_it_over_again() {
-    for mut site in pairs_after_handover(Firewall::NotToVips) {
-        kill_service(&mut site, 1);
-        site.run(NEXT_ATTEMPT);
-        site.world.set_health(1, true);
+fn node_that_gets_a_closed_vip_again_returns_it_as_soon_as_another_one_serves() {
+    for is_killed in [false, true] {
+        let mut site = pair_after_handover(Firewall::NotToVips);
+        if is_killed {
+            site.world.kill(1);
+        } else {
+            site.world.set_health(1, false);
+        }
+        site.until(10 * SECOND, |site| site.owners() == [0, 1, 0]);
 
-        // With a weighted check, n1 is blocked until its next port test.
-        site.until_served_by(1, NEXT_ATTEMPT);
+        site.world.set_health(1, true);
+        site.world.start(1);
+        site.until_served_by(1, if is_killed { 5 * SECOND } else { SECOND });
         site.stays_served_by(1, 30 * SECOND);
-        assert_eq!(site.owners(), [0, 1, 0, 1]);
     }
 }
 
+/// T6
 #[test]
-fn stand_in_that_has_answered_nobody_returns_the_vip_before_observers_miss_it() {
-    let [mut site, ..] = pairs_after_handover(Firewall::NotToVips);
-    site.world.adjust = |at, config| {
-        config.record.base_priority = 150 - 10 * at as u8;
-        config.vips[0].finish = Duration::ZERO;
-    };
-    (0..2).for_each(|at| site.world.reload(at));
-    site.stays_served_by(1, 5 * SECOND);
-
-    kill_service(&mut site, 1);
-    site.until(NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0]);
-
-    site.world.set_health(1, true);
-    site.until_served_by(1, SECOND / 2);
-}
-
-/// The host with the dead service may have another one, whose clients nobody watches.
-#[test]
-fn stand_in_that_turns_out_closed_returns_the_vip_until_the_next_failure() {
-    for has_client in [true, false] {
-        for mut site in pairs_after_handover(Firewall::NotToVips) {
-            site.has_client = has_client;
-            kill_service(&mut site, 1);
-            site.until(20 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
-            site.stays(60 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
-
-            site.has_client = true;
-            site.world.set_health(1, true);
-            site.until_served_by(1, SECOND);
-            site.set_firewall([0], Firewall::Open);
-            site.stays_served_by(1, 5 * SECOND);
-
-            kill_service(&mut site, 1);
-            site.until_served_by(0, NEXT_ATTEMPT);
-        }
-    }
-}
-
-#[test]
-fn stand_in_that_only_serves_https_keeps_the_vip_from_a_dead_service() {
-    let mut site = https_pair_after_handover();
-    site.set_firewall([0], Firewall::VipsOnlyForHttps);
-    kill_service(&mut site, 1);
-    site.until_served_by(0, 5 * SECOND);
-    site.stays_served_by(0, 60 * SECOND);
-}
-
-#[test]
-fn node_that_gets_a_closed_vip_from_a_dead_daemon_hands_it_over_again() {
-    let [mut site, ..] = pairs_after_handover(Firewall::NotToVips);
-    site.world.kill(1);
-    site.until(10 * SECOND, |site| site.owners() == [0, 1, 0]);
-
-    site.world.start(1);
-    site.until_served_by(1, 30 * SECOND);
-}
-
-/// The served client may be the only one that the firewall admits.
-#[test]
-fn stand_in_that_observers_have_missed_returns_the_vip_until_its_ten_minutes_end() {
-    for mut site in pairs_after_handover(Firewall::NotToVips) {
-        site.set_firewall([0], Firewall::VipsOnlyFromClients);
-        kill_service(&mut site, 1);
-        site.until_served_by(0, NEXT_ATTEMPT);
-        site.stays_served_by(0, 300 * SECOND);
-
-        site.world.set_health(1, true);
-        site.until_served_by(1, NEXT_ATTEMPT);
-        site.stays_served_by(1, 270 * SECOND);
-        site.until_served_by(0, 30 * SECOND);
-    }
-}
-
-/// The firewall may only admit the other nodes, or only some ports.
-#[test]
-fn stand_in_that_seems_open_returns_the_vip_too() {
-    for has_client in [true, false] {
-        for mut site in pairs_with_open_stand_in(has_client) {
-            site.world.set_health(1, true);
-            site.until(NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0, 1]);
-            site.stays(20 * SECOND, |site| site.owners() == [0, 1, 0, 1]);
-
-            site.has_client = true;
-            kill_service(&mut site, 1);
-            site.until_served_by(0, NEXT_ATTEMPT);
-        }
-    }
-}
-
-fn pairs_with_open_stand_in(has_client: bool) -> [Site; 3] {
-    pairs_after_handover(Firewall::Closed).map(|mut site| {
-        site.has_client = has_client;
-        site.set_firewall([0], Firewall::Open);
-        kill_service(&mut site, 1);
-
-        site.run(10 * SECOND);
-        assert_eq!(site.owners(), [0, 1, 0]);
-        site
-    })
-}
-
-#[test]
-fn operator_can_keep_the_vip_on_a_stand_in() {
+fn operator_can_keep_the_vip_on_a_node_that_was_unreachable() {
     let commands: [fn(&mut Site); 2] = [
-        |site| site.move_to(0, false).unwrap(),
+        |site| site.move_to(0, true).unwrap(),
         |site| site.world.feed(0, Input::NodeCommand(NodeCommand::ClearFailures)),
     ];
 
     for command in commands {
-        for mut site in pairs_with_open_stand_in(true) {
-            command(&mut site);
-            site.run(20 * SECOND);
+        let mut site = pair_after_handover(Firewall::Closed);
+        site.set_firewall([0], Firewall::Open);
+        site.world.set_health(1, false);
+        site.until_served_by(0, 5 * SECOND);
 
-            site.world.set_health(1, true);
-            site.stays_served_by(0, 20 * SECOND);
-        }
-    }
-}
-
-/// It would have got the VIP anyway, and the other host may return with a closed firewall.
-#[test]
-fn stand_in_keeps_the_vip_once_the_replaced_owner_was_away() {
-    for is_killed in [false, true] {
-        for mut site in pairs_with_open_stand_in(true) {
-            if is_killed {
-                site.world.kill(1);
-                site.run(5 * SECOND);
-            } else {
-                site.world.stop(1, false);
-                site.run(SECOND / 5);
-            }
-
-            site.world.set_health(1, true);
-            site.world.start(1);
-            site.stays_served_by(0, 20 * SECOND);
-        }
-    }
-}
-
-#[test]
-fn stand_in_returns_the_vip_after_a_repair_in_standby() {
-    for mut site in pairs_with_open_stand_in(true) {
-        for on in [true, false] {
-            site.world.feed(1, Input::NodeCommand(NodeCommand::Standby { on, force: false }));
-            site.world.set_health(1, true);
-            site.run(3 * SECOND);
-            assert_eq!(site.answered_by(), Some(usize::from(!on)));
-        }
-    }
-}
-
-#[test]
-fn earlier_move_does_not_keep_the_vip_on_a_stand_in() {
-    let mut site = Site::new(one_vip(1, 2), None, PRIVATE);
-    site.move_to(0, false).unwrap();
-    site.set_firewall([0], Firewall::Closed);
-    site.run(20 * SECOND);
-
-    site.set_firewall([0], Firewall::Open);
-    kill_service(&mut site, 1);
-    site.until_served_by(0, 5 * SECOND);
-
-    site.world.set_health(1, true);
-    site.until_served_by(1, NEXT_ATTEMPT);
-    site.stays_served_by(1, 20 * SECOND);
-}
-
-/// n1 cannot observe the VIP while it finishes connections.
-#[test]
-fn stand_in_returns_the_vip_to_a_node_that_still_finishes_connections() {
-    for firewall in [Firewall::NotToVips, Firewall::VipsOnlyFromClients] {
-        let mut site = pair_that_finishes();
-        site.set_firewall([0], Firewall::NotToVips);
-        site.run(SECOND);
-        site.until_served_by(1, 20 * SECOND);
-        site.stays_served_by(1, 10 * SECOND);
-
-        site.set_firewall([0], firewall);
-        kill_service(&mut site, 1);
-        site.until(2 * NEXT_ATTEMPT, |site| site.owners() == [0, 1, 0]);
-        site.run(SECOND);
-        assert!(!site.status(1).finishing.is_empty());
-
+        command(&mut site);
+        site.run(20 * SECOND);
         site.world.set_health(1, true);
-        site.until_served_by(1, NEXT_ATTEMPT);
+        site.stays_served_by(0, 20 * SECOND);
     }
-}
-
-#[test]
-fn vip_for_https_is_only_taken_back_if_the_owner_refuses_tests() {
-    let mut site = https_pair_after_handover();
-    kill_service(&mut site, 1);
-    site.world.hosts[1].healthy = true;
-    site.stays_served_by(1, 15 * SECOND);
-
-    site.set_firewall([0], Firewall::VipsOnlyForHttps);
-    kill_service(&mut site, 1);
-    site.until_served_by(0, 2 * NEXT_ATTEMPT);
 }
 
 #[test]
 fn third_node_goes_before_one_that_was_unreachable() {
     let mut site = Site::on_lan(1);
     site.set_firewall([0], Firewall::NotToVips);
-    site.run(30 * SECOND);
+    site.run(40 * SECOND);
 
     site.world.set_health(1, false);
     site.until_served_by(2, SECOND);

@@ -477,7 +477,7 @@ fn closed_firewall_moves_the_vip_while_the_router_is_away() {
     rounds(&mut site, 5, &[0, 1, 2], &[0, 1, 2]);
 
     site.set_firewall([0], Firewall::Closed);
-    rounds(&mut site, 15, &[0, 1, 2], &[0, 1, 2]);
+    rounds(&mut site, 30, &[0, 1, 2], &[0, 1, 2]);
     assert_eq!(site.owners(), [0, 1]);
 }
 

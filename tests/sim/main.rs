@@ -39,6 +39,7 @@ mod pairs;
 mod partitions;
 mod pauses;
 mod placement;
+mod ports;
 mod probes;
 mod ranking;
 mod recoveries;

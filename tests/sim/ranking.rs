@@ -2,11 +2,11 @@
 
 use super::clusters::{one_vip, running};
 use super::number;
-use super::sites::{PRIVATE, Site};
+use super::sites::{NEXT_CONNECTION, PRIVATE, Site};
 use super::verdicts::{command, status};
 use crate::split::part_of;
 use fastrand::Rng;
-use haclusterd_engine::health::{CheckConfig, Initial, Outage, Outcome, Subject};
+use haclusterd_engine::health::{CheckConfig, Initial, Outcome, Subject};
 use haclusterd_engine::{Config, Input};
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::summary::State;
@@ -49,9 +49,20 @@ fn site(plan: Plan) -> Site {
     site
 }
 
+/// With them, a dead nginx ranks last, whatever the weights say.
+fn without_binding_ports(plan: Plan) -> Site {
+    let mut site = site(plan);
+    site.world.adjust = |at, config| {
+        configure(at, config);
+        config.vips[0].ports.are_binding = false;
+    };
+    (0..site.world.hosts.len()).for_each(|at| site.world.reload(at));
+    site
+}
+
 /// A dead nginx lists no ports, so no port test shows its failure.
 fn kill_nginx(site: &mut Site, at: usize) {
-    site.world.feed(at, Input::Sockets(Vec::new()));
+    site.world.listen(at, &[]);
     site.world.set_health(at, false);
 }
 
@@ -215,63 +226,8 @@ fn script_with_a_weight_alone_shows_no_outage() {
 }
 
 #[test]
-fn script_with_a_weight_whose_service_is_gone_shows_an_outage() {
-    for strict_health in [true, false] {
-        let mut site = Site::new(Plan { weight: 2, strict_health, ..one_vip(1, 2) }, None, PRIVATE);
-        let outage = Outage { dead: [site.world.vips()[0]].into(), ..Outage::default() };
-
-        fail_script(&mut site, 1, &outage);
-        command(&mut site.world, 0, NodeCommand::Standby { on: true, force: false }).unwrap_err();
-
-        fail_script(&mut site, 0, &outage);
-        for at in 0..2 {
-            assert_eq!(status(&site.world, at).summary().state, State::Down, "n{at}");
-        }
-    }
-}
-
-#[test]
-fn owner_with_an_outage_only_hands_over_if_that_may_help() {
-    for (is_starting, of_backup, owner) in [(true, "side", 0), (false, "nginx", 0), (false, "side", 1)] {
-        let mut site = Site::new(Plan { weight: 2, ..one_vip(1, 2) }, None, PRIVATE);
-        site.world.adjust = |_, config| config.checks.push(CheckConfig::new("side", 1, 1, 2));
-        for at in 0..2 {
-            site.world.reload(at);
-            report(&mut site, at, "side", Outcome::Pass);
-        }
-        report(&mut site, 1, of_backup, Outcome::Certain("exit code 1".into()));
-        site.run(3 * SECOND);
-
-        let mut outage = Outage::default();
-        let vips = if is_starting { &mut outage.starting } else { &mut outage.dead };
-        vips.insert(site.world.vips()[0]);
-        for _ in 0..4 {
-            report(&mut site, 0, "nginx", Outcome::Outage("exit code 1".into(), outage.clone()));
-            site.run(SECOND);
-        }
-
-        site.stays_served_by(owner, 3 * SECOND);
-        for at in 0..2 {
-            assert_eq!(
-                status(&site.world, at).summary().state,
-                [State::Down, State::Degraded][owner],
-                "n{at}"
-            );
-        }
-    }
-}
-
-/// Lets the host's script fail for some seconds. The first host must keep the VIP.
-fn fail_script(site: &mut Site, at: usize, outage: &Outage) {
-    for _ in 0..4 {
-        report(site, at, "nginx", Outcome::Outage("exit code 1".into(), outage.clone()));
-        site.stays_served_by(0, SECOND);
-    }
-}
-
-#[test]
 fn dead_node_that_the_weights_put_next_is_no_promise() {
-    let mut site = site(Plan { weight: -5, strict_health: false, ..one_vip(1, 3) });
+    let mut site = without_binding_ports(Plan { weight: -5, strict_health: false, ..one_vip(1, 3) });
     kill_nginx(&mut site, 1);
     site.run(5 * SECOND);
 
@@ -282,7 +238,7 @@ fn dead_node_that_the_weights_put_next_is_no_promise() {
 /// G5: only the owner, which is in hold-down, keeps the dead node behind the third one.
 #[test]
 fn dead_node_that_would_be_first_without_the_owner_is_no_promise() {
-    let mut site = site(Plan { weight: -25, strict_health: false, ..one_vip(1, 3) });
+    let mut site = without_binding_ports(Plan { weight: -25, strict_health: false, ..one_vip(1, 3) });
     report(&mut site, 2, "uplink", Outcome::Certain("broken".into()));
     hold_down(&mut site, 1);
     kill_nginx(&mut site, 0);
@@ -346,7 +302,7 @@ fn priorities_and_reasons_are_the_present_ones() {
     assert_eq!(site.status(1).ranking[1].preemption, None);
 
     site.world.reload(0);
-    site.stays_served_by(0, 8 * SECOND);
+    site.stays_served_by(0, NEXT_CONNECTION + 6 * SECOND);
     for at in 0..3 {
         let vip = site.status(at);
         assert_eq!(vip.reason, "priority 50 < 140, but not preempted");

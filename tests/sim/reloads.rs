@@ -1,7 +1,7 @@
 //! A reload or new settings forget nothing that the nodes have observed, and a removed VIP just ends.
 
 use super::clusters::{one_vip, running};
-use super::sites::{PUBLIC, Site};
+use super::sites::{NEXT_CONNECTION, PUBLIC, Site};
 use haclusterd_engine::Input;
 use haclusterd_engine::cloud_calls::Cause;
 use haclusterd_engine::hooks::HookState;
@@ -36,7 +36,7 @@ fn clear_failures(site: &mut Site) {
 fn vip_does_not_return_to_an_owner_that_was_unreachable() {
     let mut site = Site::on_lan(1);
     site.set_firewall([0], Firewall::Closed);
-    site.until_served_by(1, 15 * SECOND);
+    site.until_served_by(1, NEXT_CONNECTION + 13 * SECOND);
     // Port tests now pass, as they do if a firewall only drops packets to the VIP.
     site.set_firewall([0], Firewall::Open);
     for change in [reload_all, change_settings] {
@@ -80,7 +80,7 @@ fn new_settings_do_not_return_a_vip_to_a_kernel_that_has_refused_it() {
 fn closed_port_stays_known_when_a_vip_in_another_subnet_is_added() {
     let mut site = Site::on_lan(1);
     site.set_firewall([1], Firewall::Closed);
-    site.until(5 * SECOND, |site| site.all_warn("n1 cannot take over"));
+    site.until(NEXT_CONNECTION + 5 * SECOND, |site| site.all_warn("n1 cannot take over"));
     change_settings(&mut site);
     for at in 0..3 {
         let subnets = [0, 1].map(|net| ([10, 0, net, at as u8].into(), 24));

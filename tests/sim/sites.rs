@@ -15,6 +15,8 @@ use std::net::Ipv4Addr;
 pub const PRIVATE: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 100);
 pub const PUBLIC: Ipv4Addr = Ipv4Addr::new(203, 0, 113, 7);
 pub const ROUTED: Ipv4Addr = Ipv4Addr::new(172, 16, 0, 100);
+/// T7: a port that was open gets its next connection within this time.
+pub const NEXT_CONNECTION: Micros = 17 * SECOND;
 /// Interval of the client's requests.
 const STEP: Micros = 100 * MS;
 
@@ -40,17 +42,23 @@ impl Site {
 
     /// Starts all nodes, and waits until n0 serves the client.
     pub fn new(plan: Plan, vendor: Option<Vendor>, ip: Ipv4Addr) -> Site {
+        let mut site = Site::start(plan, vendor, ip, |_| ());
+        site.world.run_until(12 * SECOND);
+        site.until_served_by(0, SECOND);
+        site
+    }
+
+    /// Starts all nodes, after `prepare` has changed their hosts.
+    pub fn start(plan: Plan, vendor: Option<Vendor>, ip: Ipv4Addr, prepare: impl FnOnce(&mut World)) -> Site {
         let mut world = World::new(plan);
         world.first_vip = Some(ip);
         world.cloud = vendor.map(Cloud::new);
         world.adjust = |at, config| config.record.base_priority = 150 - 10 * at as u8;
         world.compare_every = Some(number("SIM_COMPARE").unwrap_or(101));
+        prepare(&mut world);
+
         (0..world.hosts.len()).for_each(|at| world.start(at));
-        world.run_until(12 * SECOND);
-        let mut site =
-            Site { world, has_client: true, client_port: 80, answered_by: None, owners: Vec::new() };
-        site.until_served_by(0, SECOND);
-        site
+        Site { world, has_client: true, client_port: 80, answered_by: None, owners: Vec::new() }
     }
 
     pub fn cloud(&mut self) -> &mut Cloud {
@@ -73,6 +81,19 @@ impl Site {
         };
         self.world.engine(at).validate_command(&command, self.world.local(at))?;
         self.world.feed(at, Input::NodeCommand(command));
+        Ok(())
+    }
+
+    /// Runs a command as the daemon does: it first waits for the next owner.
+    pub fn command(&mut self, at: usize, command: &NodeCommand) -> Result<(), String> {
+        self.world.feed(at, Input::Prepare(command.clone()));
+        let end = self.world.now + self.world.engine(at).max_command_wait().as_micros() as Micros;
+        while self.world.now < end && self.world.engine(at).is_premature(command, self.world.local(at)) {
+            self.step();
+        }
+
+        self.world.engine(at).validate_command(command, self.world.local(at))?;
+        self.world.feed(at, Input::NodeCommand(command.clone()));
         Ok(())
     }
 

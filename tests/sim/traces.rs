@@ -84,7 +84,7 @@ fn two_nodes_and_one_is_powered_off() {
 fn closed_ports_on_the_owner_and_the_first_backup() {
     let mut site = Site::on_lan(1);
     site.set_firewall(0..2, Firewall::Closed);
-    site.run(15 * SECOND);
+    site.run(30 * SECOND);
     check("closed-ports", &site.world);
 }
 

@@ -15,6 +15,7 @@ use haclusterd_engine::consensus::Document;
 use haclusterd_engine::health::{CheckConfig, Outcome};
 use haclusterd_engine::hooks::HookState;
 use haclusterd_engine::owner::Owner;
+use haclusterd_engine::reach::{PortConfig, WEB_PORTS};
 use haclusterd_engine::restart::{ResumeState, SavedState};
 use haclusterd_engine::routers::RouterConfig;
 use haclusterd_engine::terms::{self, StoredTerm};
@@ -22,7 +23,7 @@ use haclusterd_engine::time::{Instant, Timers};
 use haclusterd_engine::voters::Voters;
 use haclusterd_engine::vrrp::receive::ReceivedAdvert;
 use haclusterd_engine::vrrp::{Settings, Version};
-use haclusterd_engine::{Action, Config, Engine, Input, VipConfig};
+use haclusterd_engine::{Action, Config, Engine, Input, KnownPorts, VipConfig};
 use haclusterd_journal::Header;
 use haclusterd_proto::cluster::{Connections, Message, Refusal, Step, VoterSet, VoterSetId};
 use haclusterd_proto::control::{Mode, VoterRequest};
@@ -167,8 +168,12 @@ pub struct Host {
     pub link: bool,
     pub(crate) is_off: bool,
     pub firewall: Firewall,
-    /// Number of connections of other nodes that it has accepted on port 443.
-    pub https_tests: u32,
+    /// The ports on which its service listens. See [`World::listen`].
+    pub ports: Vec<u16>,
+    /// The VIPs' ports, as stored on its disk.
+    known_ports: KnownPorts,
+    /// Number of connections of other nodes that have arrived there.
+    pub tests: u32,
     pub switch_port: SwitchPort,
     pub(crate) clients: ClientWatcher,
     /// It cannot connect to any VIP, because of a local fault.
@@ -275,6 +280,8 @@ pub struct World {
     pub loses: fn(&Message) -> bool,
     /// The host in whose name the switch answers broadcast probes. `None`: the switch forwards them.
     pub cached_owner: Option<usize>,
+    /// The switch drops all probes, as port security does.
+    pub drops_probes: bool,
     pub gateway_answers: bool,
     pub reset_delay: Duration,
     /// Clients' connections to the first VIP. `None`: those that a host finishes end at a random time.
@@ -391,7 +398,9 @@ impl World {
                 link: true,
                 is_off: true,
                 firewall: Firewall::Open,
-                https_tests: 0,
+                ports: vec![PORT],
+                known_ports: KnownPorts::new(),
+                tests: 0,
                 switch_port: SwitchPort::Forwards,
                 clients: ClientWatcher::default(),
                 cannot_reach_vips: false,
@@ -417,6 +426,7 @@ impl World {
             slow_answers: None,
             loses: |_| false,
             cached_owner: None,
+            drops_probes: false,
             gateway_answers: true,
             reset_delay: Duration::from_secs(3),
             sessions: None,
@@ -507,7 +517,7 @@ impl World {
         self.at(self.now + checks, Event::Checks(at, incarnation));
         self.feed(at, Input::Deadline);
         if let Some(ip) = self.first_vip {
-            self.feed(at, Input::Sockets(vec![(Ipv4Addr::UNSPECIFIED, PORT).into()]));
+            self.listen(at, &self.hosts[at].ports.clone());
             if let [10, 0, 0, _] = ip.octets() {
                 self.feed(at, Input::Subnets(vec![(address(at), 24)]));
             }
@@ -558,6 +568,12 @@ impl World {
             reset_delay: self.reset_delay,
             cloud: self.cloud.as_ref().map(Cloud::vendor),
             ips: self.ip_of(vip).into_iter().map(IpAddr::V4).collect(),
+            ports: PortConfig {
+                candidates: WEB_PORTS.into(),
+                are_written: false,
+                are_binding: true,
+                patience: Duration::from_secs(2),
+            },
             ..VipConfig::new(
                 self.configured_id(at, vip),
                 &format!("vip{}", vip.0),
@@ -587,6 +603,7 @@ impl World {
         let check = CheckConfig::new("nginx", 1, 2, self.plan.weight);
         let mut config = Config {
             moves: host.moves.clone(),
+            known_ports: host.known_ports.clone(),
             earlier_lease: host.granted,
             first_term: Some(host.first_term),
             strict_pair: self.plan.strict_pair,
@@ -714,6 +731,15 @@ impl World {
         self.hosts[at].healthy = healthy;
         let outcome = if healthy { Outcome::Pass } else { Outcome::Certain("killed".into()) };
         self.feed(at, Input::Check { name: "nginx".into(), part: String::new(), outcome });
+    }
+
+    /// From now on, the host's service listens on these ports. Its check does not notice that.
+    pub fn listen(&mut self, at: usize, ports: &[u16]) {
+        self.hosts[at].ports = ports.to_vec();
+        self.feed(
+            at,
+            Input::Sockets(ports.iter().map(|port| (Ipv4Addr::UNSPECIFIED, *port).into()).collect()),
+        );
     }
 
     /// From now on, the check of each host also requests a page every second, each at another moment.
@@ -1031,6 +1057,8 @@ impl World {
                     Some((StoredTerm { ceiling, generation: host.generation }, self.now + MS));
             }
             Action::StoreMoves(moves) => self.hosts[at].moves = moves,
+            Action::StorePorts(ports) => self.hosts[at].known_ports = ports,
+            Action::ProbePorts(vip, ports) => self.probe_ports(at, vip, &ports),
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
             Action::Announce(_) | Action::AnnounceAgain(_) => {
@@ -1045,7 +1073,7 @@ impl World {
             Action::TestPorts { from, targets } => self.test_ports(at, from, targets),
             Action::TryVip { vip, sockets, members, open, .. } => {
                 self.hosts[at].attempts += 1;
-                self.try_vip(at, vip, &members, &sockets, !open.is_empty())
+                self.try_vip(at, vip, &members, &sockets, &open)
             }
             Action::WatchClients { vip, sockets, nodes } => {
                 if self.hosts[at].clients.watch(vip, &sockets, nodes, self.now) {
@@ -1250,6 +1278,9 @@ impl World {
 
     fn probe(&mut self, at: usize, vip: VipId, to: Option<MacAddr>) {
         self.hosts[at].probes += 1;
+        if self.drops_probes {
+            return;
+        }
         if let (Some(cached), None) = (self.cached_owner, to) {
             if cached != at {
                 self.schedule_input(at, 60, Input::AddressAnswered { vip, mac: mac(cached) });

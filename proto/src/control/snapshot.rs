@@ -324,6 +324,12 @@ pub struct Vip {
     /// Names of the nodes that refuse port tests in the same way as its owner. Only clients can show whether they work.
     #[serde(default)]
     pub unverified: Vec<String>,
+    /// Its TCP ports, if they are binding.
+    #[serde(default)]
+    pub ports: Vec<u16>,
+    /// Those of them that are closed on an alive node.
+    #[serde(default)]
+    pub closed_ports: Vec<ClosedPort>,
     /// The owner's service answers, although `owner_failure` says that it is down.
     #[serde(default)]
     pub owner_answers: bool,
@@ -369,6 +375,17 @@ impl Vip {
             None => self.role.is_none() && !roles.contains(&check.name) && !check.is_missing(),
         }
     }
+}
+
+/// A port of a VIP that is closed on one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClosedPort {
+    /// The node's name.
+    pub node: String,
+    /// The port.
+    pub port: u16,
+    /// A program listens there, but other nodes cannot connect.
+    pub is_filtered: bool,
 }
 
 /// A node without which a VIP would not be served.

@@ -80,6 +80,13 @@ catalog! {
         text: "{vip} is on {owner}, whose checks fail: {why}";
         fix: find_candidate(vip, in_standby);
     }
+    /// `ports`: "port 80", or "ports 80, 443".
+    OwnerHasNoPort { vip: &'a str, owner: &'a str, ports: &'a str } = "vip_owner_fails", Everywhere {
+        subject: vip;
+        each: owner;
+        text: "{vip} is on {owner}, where nothing listens on {ports}";
+        fix: format!("start the service on {owner}; if it has moved to another port: haclusterd vip set {vip} --ports PORT");
+    }
     Moving { vip: &'a str } = "vip_moving", Everywhere {
         subject: vip;
         text: "{vip} is moving to a new owner";
@@ -276,6 +283,20 @@ catalog! {
         each: check;
         text: "the check {check} fails on all nodes, so no VIP moves";
         fix: "look for a cause that they share".to_owned();
+    }
+    /// A backup has none of the ports, or the owner lacks some. `vips`: the first VIP, and the number of others.
+    PortsClosed { node: &'a str, vips: &'a str, ports: &'a str } = "ports_closed", Subject {
+        subject: node;
+        each: vips;
+        text: "{node} does not listen on {ports} of {vips}";
+        fix: open_ports(node, ports);
+    }
+    /// A backup lacks some ports. Within the delay, a change usually reaches all hosts.
+    PortsLacking { node: &'a str, vips: &'a str, ports: &'a str } = "ports_lacking", Subject after 120_000 ms {
+        subject: node;
+        each: vips;
+        text: "{node} does not listen on {ports} of {vips}, so a failover would end a part of the service";
+        fix: open_ports(node, ports);
     }
     /// Within the delay, a new configuration usually reaches the nginx of all nodes.
     PortMissing { node: &'a str, owner: &'a str, socket: &'a str } = "nginx_port_missing", Subject after 5000 ms {
@@ -671,6 +692,12 @@ const DIFFERS: &str = "has other VIPs or timers than this node";
 
 fn clear_failures(node: &str) -> String {
     format!("once repaired, run `haclusterd clear-failures {node}`")
+}
+
+fn open_ports(node: &str, ports: &str) -> String {
+    format!(
+        "let the service on {node} listen on {ports}, or name the ports that count: haclusterd vip set VIP --ports PORT,..."
+    )
 }
 
 fn find_candidate(vip: &str, in_standby: Option<&str>) -> String {

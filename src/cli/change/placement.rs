@@ -22,6 +22,8 @@ pub(in crate::cli) struct Args {
     /// Let only a node on which this check passes own the VIP, such as a database's primary
     #[arg(long, value_name = "CHECK", add = complete::checks())]
     role: Option<String>,
+    #[command(flatten)]
+    ports: Ports,
     /// Order of preference, the best node first; it ranks before priorities
     #[arg(long, value_name = "NODE,...", value_delimiter = ',', add = complete::nodes())]
     #[arg(value_parser = config_parser(config::name))]
@@ -32,6 +34,24 @@ pub(in crate::cli) struct Args {
     only: Vec<String>,
 }
 
+#[derive(Debug, clap::Args)]
+#[group(id = "port_options")]
+pub(in crate::cli) struct Ports {
+    /// TCP ports on which a node must listen [default: those of 80 and 443 that the owner has]
+    #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
+    ports: Vec<u16>,
+    /// Let no port count, and test none
+    #[arg(long, conflicts_with = "ports")]
+    no_ports: bool,
+}
+
+impl Ports {
+    /// The value of the key `ports`.
+    pub(crate) fn key(&self) -> Option<BTreeSet<u16>> {
+        (self.no_ports || !self.ports.is_empty()).then(|| self.ports.iter().copied().collect())
+    }
+}
+
 impl Args {
     /// The keys that the options set.
     pub(crate) fn placement(&self) -> Placement {
@@ -40,6 +60,7 @@ impl Args {
         Placement {
             checks: names_checks.then(|| self.checks.iter().map(track).collect()),
             role: self.role.clone(),
+            ports: self.ports.key(),
             prefer: self.prefer.clone(),
             only: self.only.clone(),
         }

@@ -93,10 +93,10 @@ Exit codes:
         #[arg(long)]
         dry_run: bool,
     },
-    /// Choose the checks, the role, the nodes or the interface of a VIP, on all nodes.
+    /// Choose the checks, the role, the ports, the nodes or the interface of a VIP, on all nodes.
     #[command(
         group = clap::ArgGroup::new("change").required(true).multiple(true)
-            .args(["checks", "no_checks", "role", "prefer", "only", "interface", "clear", "preempt", "no_preempt"]),
+            .args(["checks", "no_checks", "role", "ports", "no_ports", "prefer", "only", "interface", "clear", "preempt", "no_preempt"]),
         after_help = "\
 Each option replaces the VIP's key of that name; other keys stay. A VIP that gets
 a role also gets finish = 0s, so connections to a previous owner are reset at once,
@@ -123,7 +123,8 @@ Exit codes:
         /// Go back to the default of these keys
         #[arg(long, value_name = "KEY,...", value_delimiter = ',')]
         #[arg(value_parser = [
-            key::vip::CHECKS.name(), key::vip::ROLE.name(), key::vip::PREFER.name(), key::vip::ONLY.name(), INTERFACE
+            key::vip::CHECKS.name(), key::vip::ROLE.name(), key::vip::PORTS.name(), key::vip::PREFER.name(),
+            key::vip::ONLY.name(), INTERFACE
         ])]
         clear: Vec<String>,
         /// Continue even if no member has a check, or the VIP would lose its owner

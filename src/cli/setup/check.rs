@@ -269,8 +269,7 @@ fn row(first: &First, lacks_role: bool) -> Vec<Cell> {
             Outcome::Fail(reason)
             | Outcome::Certain(reason)
             | Outcome::Closing(reason)
-            | Outcome::Outage(reason, _)
-            | Outcome::NoProxy(reason)
+            | Outcome::NoServer(reason)
             | Outcome::Unanswered(reason, _)
             | Outcome::BadPage(reason),
         ) => ("failed".to_owned(), Tone::Bad, reason.as_str()),

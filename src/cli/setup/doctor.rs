@@ -86,6 +86,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     let firewall =
         config.as_ref().ok().filter(|_| !is_open).and_then(|config| firewall::advice(&config.node));
     let docker = config.as_ref().ok().and_then(super::docker::note);
+    let other_ports = config.as_ref().ok().and_then(super::other_ports::note);
     let advice = config.as_ref().map(vips::advice).unwrap_or_default();
     let mut warnings = warnings_of_file(config.as_ref().ok(), &paths.socket);
     let problems = match config {
@@ -113,8 +114,12 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     for warning in warnings {
         print::text(&format!("warning: {}\n", table::printable(&warning)));
     }
-    for note in
-        snapshot.iter().flat_map(|snapshot| &snapshot.cluster.differences).chain(&firewall).chain(&docker)
+    for note in snapshot
+        .iter()
+        .flat_map(|snapshot| &snapshot.cluster.differences)
+        .chain(&firewall)
+        .chain(&docker)
+        .chain(&other_ports)
     {
         print::text(&format!("note: {}\n", table::printable(note)));
     }

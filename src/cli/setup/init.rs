@@ -2,7 +2,7 @@
 
 use super::existing::{self, Existing};
 use super::{bgp, new_node};
-use crate::cli::change::new_vip;
+use crate::cli::change::{new_vip, placement};
 use crate::cli::output::print;
 use crate::cli::{NodeArgs, Paths, fail};
 use crate::config::file::write_config;
@@ -30,12 +30,15 @@ use std::path::Path;
 use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
+#[command(mut_group("port_options", |group| group.requires("vip")))]
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     node: NodeArgs,
     /// Add no check [default: check the nginx or HAProxy that listens on port 80 or 443]
     #[arg(long, conflicts_with_all = ["nginx", "nginx_pid", "nginx_url", "haproxy", "use_config"])]
     no_checks: bool,
+    #[command(flatten)]
+    ports: placement::Ports,
     /// Balance these TCP ports of the VIPs among all nodes (80,443 if left out)
     #[arg(long, value_name = "PORT,...", requires = "vip", value_delimiter = ',')]
     #[arg(num_args = 0..=1, default_missing_value = "80,443")]
@@ -70,6 +73,7 @@ pub(in crate::cli) struct Args {
 #[derive(Default)]
 pub(in crate::cli) struct NewCluster {
     pub balance: Vec<u16>,
+    pub ports: Option<BTreeSet<u16>>,
     pub announce: Announce,
     pub forget_after: Option<Duration>,
     /// Members can join with it until it is revoked.
@@ -83,6 +87,7 @@ impl Args {
         let token = self.token_file.as_deref().map(|file| token_file::read(Some(file))).transpose()?;
         Ok(NewCluster {
             balance: self.balance.clone(),
+            ports: self.ports.key(),
             announce,
             forget_after: self.forget_after,
             token,
@@ -110,6 +115,10 @@ fn init_if_needed(args: &Args, paths: &Paths) -> Result<String, String> {
         for vip in existing::vips(&args.node, &config)? {
             existing::require("--cloud", args.cloud.is_none_or(|cloud| cloud == vip.announce))?;
             existing::require("--bgp", args.bgp.is_empty() || vip.announce == Announce::Bgp)?;
+            existing::require(
+                "--ports",
+                args.ports.key().is_none() || args.ports.key() == vip.placement.ports,
+            )?;
             existing::require("--balance", args.balance.iter().all(|port| vip.balance.contains(port)))?;
         }
         let forgets = args.forget_after.is_none() || args.forget_after == config.cluster.forget_after;
@@ -236,7 +245,12 @@ impl Draft {
 
         let new = new.map(|mut new| {
             new.by_subnet.retain(|_| !cluster.announce.is_routed());
-            NewNode { balance: cluster.balance.clone(), announce: cluster.announce, ..new }
+            NewNode {
+                balance: cluster.balance.clone(),
+                ports: cluster.ports.clone(),
+                announce: cluster.announce,
+                ..new
+            }
         });
         let mut file = match &new {
             Some(new) => new.to_toml(None),
@@ -340,9 +354,10 @@ fn create(draft: Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String
     let config = draft.config;
     let node = &config.node;
     warn_of_subnets(&config);
-    let docker = super::docker::note(&config).map(|note| format!("note: {note}\n")).unwrap_or_default();
+    let notes = [super::docker::note(&config), super::other_ports::note(&config)];
+    let notes: String = notes.iter().flatten().map(|note| format!("note: {note}\n")).collect();
     Ok(format!(
-        "created cluster {cluster} with node {}\n{}{docker}\
+        "created cluster {cluster} with node {}\n{}{notes}\
          Start the daemon: systemctl start haclusterd\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,

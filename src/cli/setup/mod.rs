@@ -11,6 +11,7 @@ pub(super) mod init;
 pub(super) mod join;
 pub(super) mod migrate;
 pub(super) mod new_node;
+mod other_ports;
 pub(super) mod probe;
 pub(super) mod reset;
 pub(super) mod running;

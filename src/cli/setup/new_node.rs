@@ -100,6 +100,7 @@ impl NodeArgs {
             interface: self.interface_for(vips, listen),
             vips: self.vips()?,
             balance: Vec::new(),
+            ports: None,
             announce: config::Announce::Arp,
             nginx: self.nginx || self.nginx_pid.is_some() || self.nginx_url.is_some(),
             nginx_pid: self.nginx_pid.clone(),

@@ -128,7 +128,31 @@ pub(in crate::cli) fn render(vip: &Vip, snapshot: &Snapshot) -> String {
         };
         rows.push(row(&marked(&member.name, member.is_self), "= priority", "out", None, reason));
     }
-    text + &table::render(&rows) + &ranking(&vip.ranking)
+    text + &table::render(&rows) + &ranking(&vip.ranking) + &ports(vip, members)
+}
+
+/// The table of each port on each node that could own the VIP, after an empty line. Empty without binding ports.
+fn ports(vip: &Vip, members: &[Member]) -> String {
+    if vip.ports.is_empty() {
+        return String::new();
+    }
+
+    let header = vip.ports.iter().map(|port| Cell::from(format!("PORT {port}")));
+    let mut rows = vec![[Cell::from("NODE")].into_iter().chain(header).collect::<Vec<Cell>>()];
+    for member in members.iter().filter(|member| could_own(member) && vip.allows(member)) {
+        let mut row = vec![marked(&member.name, member.is_self).into()];
+        for port in &vip.ports {
+            row.push(match vip.closed_ports.iter().find(|it| it.node == member.name && it.port == *port) {
+                None => Cell::new("open", Tone::Good),
+                Some(closed) if closed.is_filtered => {
+                    Cell::new("listens, but other nodes cannot connect", Tone::Warn)
+                }
+                Some(_) => Cell::new("nothing listens", Tone::Bad),
+            });
+        }
+        rows.push(row);
+    }
+    format!("\n{}", table::render(&rows))
 }
 
 /// The table of the candidates, after an empty line. Empty if there are none.
@@ -254,6 +278,9 @@ fn remarks(vip: &Vip, member: &Member, sum: Option<i32>) -> String {
     if !is_candidate && sum.is_some() {
         remarks.push(match member.reason.as_str() {
             _ if member.standby => "in standby".to_owned(),
+            _ if vip.closed_ports.iter().any(|it| it.node == member.name && !it.is_filtered) => {
+                "see its ports".to_owned()
+            }
             reason if member.priority.is_none() && !reason.is_empty() => reason.to_owned(),
             _ => {
                 format!("it cannot own this VIP now; to see why, run `haclusterd status` on {}", member.name)

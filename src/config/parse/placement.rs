@@ -1,4 +1,4 @@
-//! Parses the keys `checks`, `role`, `prefer` and `only` of a `[[vip]]`.
+//! Parses the keys `checks`, `role`, `ports`, `prefer` and `only` of a `[[vip]]`.
 
 use super::section::Section;
 use crate::config::error::{Fault, Problems};
@@ -8,6 +8,7 @@ use crate::config::{Placement, key};
 pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Placement {
     let checks = section.read(problems, key::vip::CHECKS);
     let role = section.read(problems, key::vip::ROLE);
+    let ports = section.read(problems, key::vip::PORTS);
     let prefer = section.read(problems, key::vip::PREFER).unwrap_or_default();
     let only = section.read(problems, key::vip::ONLY);
     if only.as_ref().is_some_and(Vec::is_empty) {
@@ -15,7 +16,7 @@ pub(super) fn read(section: &mut Section<'_>, problems: &mut Problems<'_>) -> Pl
             Fault::new("no node could own the VIP", "name at least one, or remove the key to allow all");
         section.report(problems, key::vip::ONLY, fault);
     }
-    let placement = Placement { checks, role, prefer, only: only.unwrap_or_default() };
+    let placement = Placement { checks, role, ports, prefer, only: only.unwrap_or_default() };
     if let Some(role) = &placement.role
         && placement.checks.iter().flatten().any(|track| track.check == *role)
     {

@@ -3,9 +3,10 @@
 use super::shared::NODE;
 use super::write::{balanced, line, quoted, text_line, vip_section, with_profile};
 use crate::config::cluster::INIT_LEVEL;
-use crate::config::{Announce, ParsedSettings, as_typed, check_url, key};
+use crate::config::{Announce, ParsedSettings, Placement, as_typed, check_url, key};
 use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -40,6 +41,8 @@ pub(crate) struct NewNode {
     pub by_subnet: Vec<Vec<IpNet>>,
     /// TCP ports of these VIPs whose connections are balanced among the nodes.
     pub balance: Vec<u16>,
+    /// The key `ports` of these VIPs.
+    pub ports: Option<BTreeSet<u16>>,
     pub announce: Announce,
     /// Adds a check of kind `nginx`.
     pub nginx: bool,
@@ -112,6 +115,7 @@ impl NewNode {
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
                     text += &self.announce.to_toml();
+                    text += &Placement { ports: self.ports.clone(), ..Placement::default() }.to_toml();
                     if self.by_subnet.contains(addresses) {
                         text += &line(
                             key::vip::FIND_INTERFACE,
@@ -196,6 +200,7 @@ mod tests {
             interface: Some("eth0".into()),
             vips: vec![vec!["10.0.0.100/24".parse().unwrap(), "fd00::100/64".parse().unwrap()]],
             balance: vec![80, 443],
+            ports: None,
             announce: Announce::Arp,
             nginx: true,
             nginx_pid: Some("/run/nginx \"odd\".pid".into()),

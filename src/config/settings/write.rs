@@ -197,13 +197,16 @@ impl Placement {
     /// A line of TOML for each key that is set.
     #[must_use]
     pub(crate) fn to_toml(&self) -> String {
-        let Placement { checks, role, prefer, only } = self;
+        let Placement { checks, role, ports, prefer, only } = self;
         let mut text = String::new();
         if let Some(checks) = checks {
             let entries: Vec<String> = checks.iter().map(entry).collect();
             text += &line(key::vip::CHECKS, format!("[{}]", entries.join(", ")));
         }
         text.extend(role.as_ref().map(|role| text_line(key::vip::ROLE, role)));
+        if let Some(ports) = ports {
+            text += &line(key::vip::PORTS, format!("{:?}", Vec::from_iter(ports)));
+        }
         text + &list(key::vip::PREFER, prefer) + &list(key::vip::ONLY, only)
     }
 }

@@ -32,6 +32,8 @@ pub(in crate::daemon) async fn run(
         NodeCommand::Move { .. } | NodeCommand::ForcedMove { .. } | NodeCommand::ClearFailures => None,
     };
 
+    node.core.send(ToCore::Input(Input::Prepare(node_command.clone())));
+
     // The search for port 443 needs the next owner.
     let wait = Wait::begin(max_wait);
     while node.core.ask(|answer| ToCore::MustWait(node_command.clone(), wait, answer)).await == Some(true) {

@@ -10,7 +10,7 @@ use haclusterd_proto::{ClusterId, Incarnation, NodeId};
 use ipnet::IpNet;
 use std::time::Duration;
 
-/// The engine's configuration. The caller sets `standby`, `moves`, `earlier_lease`, `first_term` and `fenced`, which do not depend on the
+/// The engine's configuration. The caller sets `standby`, `moves`, `known_ports`, `earlier_lease`, `first_term` and `fenced`, which do not depend on the
 /// configuration file. `networks`: this host's own, each with its interface.
 pub(in crate::daemon) fn engine_config(
     config: &Config,
@@ -46,7 +46,8 @@ pub(in crate::daemon) fn engine_config(
         prefer: vip.placement.prefer.clone(),
         only: vip.placement.only.clone(),
         priority: vip.priority.map(|priority| priority.0),
-        ignores_nginx: config.ignores_nginx(vip),
+        ports: config.ports_of(vip),
+        has_service: config.has_service(vip),
         ips: vip.ips().collect(),
         only_link: crate::io::host::tracked_links::only_link(vip, &config.routers, networks)
             .map(str::to_owned),
@@ -70,6 +71,8 @@ pub(in crate::daemon) fn engine_config(
         gateway: config.cluster.gateway.is_some(),
         standby: false,
         moves: Vec::new(),
+        known_ports: Default::default(),
+        has_takeover_program: config.runs_program_at_takeover(),
         fenced: false,
         strict_health: config.cluster.strict_health,
         release_if_all_failed: config.cluster.release_if_all_failed,

@@ -69,6 +69,7 @@ pub(crate) enum Work {
     /// Store the term at which the next incarnation begins.
     StoreTerm(Term),
     StoreMoves(Vec<haclusterd_engine::StoredMove>),
+    StorePorts(haclusterd_engine::KnownPorts),
     /// Run the hooks for this change.
     Notify(Box<StateChange>),
     /// The next changes for the hooks belong to this configuration.
@@ -540,6 +541,7 @@ impl Executor {
                 members.extend(more.collect::<Vec<_>>());
                 self.tester.try_vip(VipTest { vip, sockets, members, open, instead }, interfaces);
             }
+            Action::ProbePorts(vip, ports) => self.tester.probe_ports(vip, &ports, interfaces),
             Action::TestPorts { from, targets } => self.tester.test_ports(from, targets, interfaces),
             Action::WatchClients { vip, sockets, nodes } => self.clients.watch(vip, &sockets, nodes),
             Action::Record(change) => (self.work)(Work::Record(change)),
@@ -559,6 +561,7 @@ impl Executor {
                 (self.work)(Work::Dismiss(nodes));
             }
             Action::SaveState(state) => (self.work)(Work::SaveState(state)),
+            Action::StorePorts(ports) => (self.work)(Work::StorePorts(ports)),
             Action::StoreMoves(moves) => (self.work)(Work::StoreMoves(moves)),
             Action::StoreTerm(ceiling) => (self.work)(Work::StoreTerm(ceiling)),
             Action::Notify(change) => (self.work)(Work::Notify(change)),

@@ -93,11 +93,6 @@ impl ActiveConfig {
         &mut self.workers
     }
 
-    /// See [`Workers::port_changes`].
-    pub(crate) fn port_changes(&mut self) -> Vec<ToCore> {
-        self.workers.port_changes(&self.config)
-    }
-
     /// Stops the workers, and returns the last configuration.
     pub(crate) async fn stop(self) -> Config {
         self.workers.stop().await;

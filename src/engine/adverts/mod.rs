@@ -4,6 +4,7 @@ mod findings;
 mod gateway_answers;
 mod lapses;
 pub(crate) mod pace;
+mod ports;
 mod relays;
 
 use crate::Engine;
@@ -29,6 +30,7 @@ impl Engine {
         );
         self.outbox.send_delayed_answers(now);
         if to_all {
+            self.send_ports(now);
             self.send_readiness(now);
             self.send_findings(now);
             self.send_kept(now);
@@ -136,7 +138,7 @@ impl Engine {
             reason: reason::text(&self.vips.problem(&view)),
             checks: node.health.checks.states(),
             macs,
-            sockets: node.host.sockets.clone(),
+            sockets: self.published_sockets(),
             real_servers: node.host.real_servers.clone(),
             leaving: node.has_stopped() && node.is_leaving(),
             standby: node.standby,

@@ -1,6 +1,7 @@
 //! Whether `haclusterd move` would work now, and why not.
 
 use crate::forecast::Outlook;
+use crate::reach::ports::trial::{FAILED_TEST, Proof};
 use crate::text::reason::Ineligible;
 use crate::view::{PeerFacts, View};
 use crate::vip::ranking::{Fitness, Ranking};
@@ -41,8 +42,8 @@ impl<'a> MoveJudge<'a> {
             return self.view.node.is_starting(self.view.now);
         }
 
-        // The last port test may be older than the service.
-        if !force && self.fitness.blockage(node).is_some() {
+        // The last port test, or the last list of listeners, may be older than the service.
+        if !force && (self.fitness.may_open_soon(node) || self.proof() != Proof::Passed) {
             return true;
         }
 
@@ -78,10 +79,7 @@ impl<'a> MoveJudge<'a> {
             return Err(format!("{to} could not own {name} now: {}", self.obstacle()));
         }
 
-        if let Some(why) = self.fitness.blockage(node)
-            && !force
-            && self.fitness.failure(node) > of_owner
-        {
+        if !force && let Some(why) = self.port_obstacle(of_owner) {
             return Err(format!("{to} could not serve {name} now: {why}; to move it anyway, add --force"));
         }
         self.validate_cloud(force)?;
@@ -91,6 +89,35 @@ impl<'a> MoveJudge<'a> {
         }
         let hosts: Vec<String> = overruled.iter().map(MacAddr::to_string).collect();
         Ok(format!("{name} moves to {to}; from now on, answers of {} for it are ignored", hosts.join(", ")))
+    }
+
+    /// Why the target's ports or links are worse than the owner's. `None`: they are not.
+    fn port_obstacle(&self, of_owner: Option<Degree>) -> Option<String> {
+        let node = self.target.node();
+        if let Some(why) = self.fitness.blockage(node)
+            && self.fitness.failure(node) > of_owner
+        {
+            return Some(why.to_string());
+        }
+        if self.proof() == Proof::Failed {
+            return Some(FAILED_TEST.into());
+        }
+
+        let accepted = self.ranking.owner().map_or(0, |owner| owner.health.lacks);
+        if self.target.lacks(self.vip.id()).count() <= accepted {
+            return None;
+        }
+        Some(self.fitness.closed_ports(node)?.to_string())
+    }
+
+    /// Whether the target has passed the command's port test. An owner needs none.
+    fn proof(&self) -> Proof {
+        let node = self.target.node();
+        if self.vip.owner_node() == Some(node) {
+            Proof::Passed
+        } else {
+            self.fitness.ports().proof_for_command(node)
+        }
     }
 
     fn validate_cloud(&self, force: bool) -> Result<(), String> {
@@ -155,6 +182,10 @@ impl<'a> MoveJudge<'a> {
 
         if let Some(reason) = reason.filter(|reason| !reason.is_empty()) {
             reason
+        } else if let Some(why) = self.fitness.closed_ports(target.node()) {
+            why.to_string()
+        } else if let Some(why) = self.fitness.blockage(target.node()) {
+            why.to_string()
         } else if let Some(mac) = self.blocking_hosts().first() {
             Ineligible::Stranger(*mac).to_string()
         } else if vip.bids(view).of(target).is_some_and(|bid| bid.priority.is_none()) {

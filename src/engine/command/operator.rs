@@ -3,12 +3,13 @@
 use super::move_judge::MoveJudge;
 use super::standby::StandbyJudge;
 use crate::Engine;
+use crate::node::listening::OwnPorts;
 use crate::reach::ports::{RETRY_INTERVAL, TRY_INTERVAL};
 use crate::time::{Instant, SPARE_SESSION};
 use crate::vip::Vip;
 use haclusterd_proto::cluster::{Message, Move};
 use haclusterd_proto::control::NodeCommand;
-use haclusterd_proto::{MacAddr, NodeId, VipId};
+use haclusterd_proto::{Level, MacAddr, NodeId, VipId};
 use std::time::Duration;
 
 impl Engine {
@@ -64,6 +65,27 @@ impl Engine {
         }
     }
 
+    /// Handles [`Input::Prepare`](crate::Input::Prepare). The last port tests may be 15 s old (T7).
+    pub(crate) fn test_next_owners(&mut self, command: &NodeCommand, now: Instant) {
+        let view = self.view(now);
+        let tester = match command {
+            // This node cannot test itself.
+            NodeCommand::Move { vip, to: Some(to), .. } if self.election.node_named(to) == Ok(self.me()) => {
+                let owner = self.vips.named(vip).ok().and_then(Vip::owner_node);
+                owner.filter(|node| {
+                    *node != self.me() && view.is_alive(*node) && view.of(*node).has_level(Level::PORTS)
+                })
+            }
+            NodeCommand::Move { to: Some(_), .. } | NodeCommand::Standby { on: true, force: false } => None,
+            _ => return,
+        };
+
+        if let Some(tester) = tester {
+            self.outbox.send(tester, Message::TestMe);
+        }
+        self.node.ports.begin_trial(tester, now);
+    }
+
     /// How long a premature command waits at most: a node needs a lease to get ready, and then its next port test.
     #[must_use]
     pub fn max_command_wait(&self) -> Duration {
@@ -92,6 +114,7 @@ impl Engine {
         match command {
             NodeCommand::ClearFailures => {
                 self.node.health.clear_failures();
+                self.node.listening.vips.values_mut().for_each(OwnPorts::forget);
                 for vip in self.vips.change_all() {
                     vip.forget_failures(now);
                 }

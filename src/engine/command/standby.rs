@@ -6,12 +6,13 @@
 use crate::Engine;
 use crate::election::owner::Owner;
 use crate::forecast::{Forecaster, Outlook};
+use crate::reach::ports::trial::{FAILED_TEST, Proof};
 use crate::text::event::Notice;
 use crate::time::Instant;
 use crate::view::{PeerFacts, View};
 use crate::vip::{Vip, Vips};
 use crate::vrrp::routers::VirtualRouters;
-use haclusterd_proto::VipId;
+use haclusterd_proto::{NodeId, VipId};
 use serde::Serialize;
 use std::time::Duration;
 
@@ -32,10 +33,20 @@ pub(crate) struct Trial {
 /// `ready`: only nodes that could own it at once.
 fn has_successor(vip: &Vip, ready: bool, view: &View) -> bool {
     let ranking = vip.rank_now(view);
-    let accepted = ranking.own().health.failure();
+    let own = ranking.own().health;
     Outlook::present(view)
         .first_without(Some(view.me()), &ranking, ready)
-        .is_some_and(|place| place.health.failure() <= accepted)
+        .is_some_and(|place| place.health.failure() <= own.failure() && place.health.lacks <= own.lacks)
+}
+
+/// The node that would get the VIP now.
+fn next_owner(vip: &Vip, view: &View) -> Option<NodeId> {
+    Some(Outlook::present(view).first_without(Some(view.me()), &vip.rank_now(view), true)?.node)
+}
+
+/// Whether that node has passed the command's port test.
+fn proof(vip: &Vip, view: &View) -> Proof {
+    next_owner(vip, view).map_or(Proof::Passed, |node| vip.fitness(view).ports().proof_for_command(node))
 }
 
 impl Engine {
@@ -107,6 +118,16 @@ impl<'a> StandbyJudge<'a> {
                 .into());
         }
 
+        for vip in self.held() {
+            let Some(next) = next_owner(vip, self.view) else { continue };
+            if let Some(why) = self.port_obstacle(vip, next) {
+                let (next, name) = (self.view.name_of(next), vip.name());
+                return Err(format!(
+                    "{next} could not serve all of {name} now: {why}; repair that first, or use --force"
+                ));
+            }
+        }
+
         let stuck = self.held().find(|vip| !has_successor(vip, true, self.view));
         match stuck.map(Vip::name).or_else(|| self.stuck_router()) {
             Some(name) => Err(format!(
@@ -117,19 +138,33 @@ impl<'a> StandbyJudge<'a> {
         }
     }
 
+    /// Why the ports of the VIP's next owner speak against it. `None`: they do not.
+    fn port_obstacle(&self, vip: &Vip, next: NodeId) -> Option<String> {
+        let fitness = vip.fitness(self.view);
+        if fitness.ports().proof_for_command(next) == Proof::Failed {
+            return Some(FAILED_TEST.into());
+        }
+
+        let lacks = |node| self.view.of(node).lacks(vip.id()).count();
+        if lacks(next) > lacks(self.view.me()) { Some(fitness.closed_ports(next)?.to_string()) } else { None }
+    }
+
     /// Whether a VIP of this node has a successor that could not take over at once.
     pub(crate) fn is_premature(&self) -> bool {
         let view = self.view;
         let is_any_starting = view.peers().any(PeerFacts::is_getting_ready);
 
         for vip in self.held() {
+            if proof(vip, view) != Proof::Passed {
+                return true;
+            }
             if view.admits_new_owners() && has_successor(vip, true, view) {
                 continue;
             }
 
-            // The last port test may be older than the service.
+            // The last port test, or the last list of listeners, may be older than the service.
             let fitness = vip.fitness(view);
-            let is_any_blocked = view.peers().any(|peer| fitness.blockage(peer.node()).is_some());
+            let is_any_blocked = view.peers().any(|peer| fitness.may_open_soon(peer.node()));
             if is_any_starting || is_any_blocked || has_successor(vip, false, view) {
                 return true;
             }

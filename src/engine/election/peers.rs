@@ -12,6 +12,7 @@ use haclusterd_proto::cluster::{Advert, Bid, Silent, VoterSetId, is_same};
 use haclusterd_proto::control::Health;
 use haclusterd_proto::findings::Findings;
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::ports::PortReport;
 use haclusterd_proto::reach::Reach;
 use haclusterd_proto::readiness::Readiness;
 use haclusterd_proto::{Incarnation, Level, MacAddr, NodeId, Role, Term, VipId};
@@ -80,6 +81,9 @@ pub(crate) struct Peer {
     /// What it could serve, and when that arrived.
     #[serde(skip)] // the model has neither forecasts nor many MAC addresses
     readiness: Option<(Arc<Readiness>, Instant)>,
+    /// It outlasts the incarnation that has sent it.
+    #[serde(skip)] // the model's VIPs have no ports
+    ports: Option<Arc<PortReport>>,
     /// When this node first learned of it.
     since: Instant,
     #[serde(skip)] // follows from the voter set
@@ -230,6 +234,16 @@ impl Peers {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.reach = Some((Arc::new(reach), now));
         }
+    }
+
+    /// Notes the ports of a known node. Returns true if that is news.
+    pub(crate) fn set_ports(&mut self, node: NodeId, report: PortReport) -> bool {
+        let Some(peer) = self.peers.get_mut(&node) else { return false };
+        let is_news = report.is_sound() && peer.ports.as_deref() != Some(&report);
+        if is_news {
+            peer.ports = Some(Arc::new(report));
+        }
+        is_news
     }
 
     /// Notes what a known node could serve. Returns true if that concerns the VIPs.
@@ -467,6 +481,11 @@ impl Peer {
     #[must_use]
     pub(crate) fn last_advert_at(&self) -> Option<Instant> {
         self.last_advert.as_ref().map(|h| h.at)
+    }
+
+    /// Its last report of its ports. `None`: there was none, or it runs an earlier release now.
+    pub(crate) fn ports(&self) -> Option<&PortReport> {
+        if self.has_level(Level::PORTS) { self.ports.as_deref() } else { None }
     }
 
     /// Whether it reads the messages of this level.

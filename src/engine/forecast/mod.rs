@@ -40,9 +40,8 @@ impl Engine {
         let checks = &self.node.health.checks;
         let of_vips = self.vips.iter().map(|vip| (vip.id(), vip.config().tracks()));
         let of_routers = self.routers.iter().map(|router| (router.id(), router.tracks()));
-        let answering = of_vips
-            .chain(of_routers)
-            .filter(|(id, tracks)| checks.shows_answers(*id, *tracks, self.node.trust(now)));
+        let answering =
+            of_vips.chain(of_routers).filter(|(id, tracks)| self.node.shows_answers(*id, *tracks, now));
 
         let macs = self.own_macs();
         let mut readiness = Readiness {

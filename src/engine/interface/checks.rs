@@ -1,9 +1,7 @@
 //! Checks as configured, and their results.
 
-use haclusterd_proto::VipId;
 use haclusterd_proto::control::Degree;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The part of a check of nginx that tests the disks of its logs.
@@ -45,7 +43,7 @@ pub enum Subject {
     Nginx,
     /// The way to the clients.
     Network,
-    /// The process of a web server or proxy. While it runs, it counts like [`Subject::Other`]. Its absence is an outage.
+    /// The process of a web server or proxy. It counts like [`Subject::Other`], but for a VIP without ports, its absence is an outage.
     ServerProcess,
 }
 
@@ -81,24 +79,12 @@ pub enum Outcome {
     BadPage(String),
     /// Like `Certain`, but the service still serves the connections that it has.
     Closing(String),
-    /// Like `Fail`, for a script whose service is gone. So it is more than a flaw, even if it has a weight.
-    Outage(String, Outage),
-    /// Like `Fail`, for a web port of this host that refuses connections, while the checked nginx may only be an
-    /// application. So that nginx does not show that clients are served.
-    NoProxy(String),
+    /// Like `Fail`, for a script that only asks whether a known server runs. The daemon does not find that server either.
+    NoServer(String),
     /// Like `Pass`, for a gateway that was asked by ARP this long ago.
     Answered(Duration),
     /// Like `Fail`, for a gateway that was asked by ARP this long ago. It may be away for all nodes (G11).
     Unanswered(String, Duration),
-}
-
-/// The VIPs and virtual routers whose service is gone on this host.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Outage {
-    /// The service has died.
-    pub dead: BTreeSet<VipId>,
-    /// The service has not run since this host took over, but a hook may still start it.
-    pub starting: BTreeSet<VipId>,
 }
 
 impl Outcome {
@@ -109,8 +95,7 @@ impl Outcome {
             Outcome::Fail(_)
             | Outcome::Certain(_)
             | Outcome::Closing(_)
-            | Outcome::Outage(..)
-            | Outcome::NoProxy(_)
+            | Outcome::NoServer(_)
             | Outcome::Unanswered(..) => Some(Degree::Down),
             Outcome::BadPage(_) => Some(Degree::Page),
             Outcome::Pass

@@ -22,9 +22,9 @@ use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::reach::PortTest;
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Priority, Role, Term, VipId};
-use reach::{Attempt, PortTarget, Traffic};
+use reach::{Attempt, PortConfig, PortTarget, Traffic};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,9 +75,12 @@ pub struct VipConfig {
     /// This node's base priority for it. `None`: that of the node.
     #[serde(default)]
     pub priority: Option<u8>,
-    /// No check of nginx counts for it, so observers do not connect to nginx's ports.
+    /// Its TCP ports.
     #[serde(default)]
-    pub ignores_nginx: bool,
+    pub ports: PortConfig,
+    /// A `[[service]]` may get its connections, so a connection from this host need not reach the owner.
+    #[serde(default)]
+    pub has_service: bool,
     /// The addresses in whose subnets nodes test each other's ports.
     #[serde(default)]
     pub ips: Vec<IpAddr>,
@@ -135,7 +138,8 @@ impl VipConfig {
             prefer: Vec::new(),
             only: Vec::new(),
             priority: None,
-            ignores_nginx: false,
+            ports: PortConfig::default(),
+            has_service: false,
             ips: Vec::new(),
             has_routes: false,
             networks: Default::default(),
@@ -188,6 +192,12 @@ pub struct Config {
     /// The last [`Action::StoreMoves`] of an earlier incarnation, with the times that are left now.
     #[serde(default)]
     pub moves: Vec<StoredMove>,
+    /// The last [`Action::StorePorts`] of an earlier incarnation.
+    #[serde(default)]
+    pub known_ports: KnownPorts,
+    /// A program on this host learns of each takeover, so it may start the service.
+    #[serde(default)]
+    pub has_takeover_program: bool,
     /// The kernel has a fence. Then the lifetime of the addresses is only the second line of defense.
     pub fenced: bool,
     /// A node with a failed check ranks below all healthy nodes, whatever the checks' weights.
@@ -251,7 +261,7 @@ pub enum Input {
     },
     /// All MAC addresses from which this host may answer for its addresses.
     Macs(Vec<MacAddr>),
-    /// The sockets on which this host's web server accepts connections to VIPs.
+    /// Where programs listen on ports that a VIP could have. A socket for both families counts as two.
     Sockets(Vec<SocketAddr>),
     /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.
     RealServers(Vec<(VipId, IpAddr)>),
@@ -270,6 +280,9 @@ pub enum Input {
         vip: VipId,
         /// Whether the VIP answered.
         attempt: Attempt,
+        /// Its sockets that have accepted a connection.
+        #[serde(default)]
+        accepted: Vec<SocketAddr>,
     },
     /// This host's own address in each subnet of the VIPs, with the prefix length.
     Subnets(Vec<(IpAddr, u8)>),
@@ -352,14 +365,18 @@ pub enum Input {
         /// The daemon worked, or waited for the kernel. False: it got no processor, or the whole host stood still.
         is_busy: bool,
     },
-    /// The VIPs whose port 80 belongs to another proxy than nginx, each with whether that port is tested for it. This replaces
-    /// [`VipConfig::ignores_nginx`] for that port.
-    Proxied(Vec<(VipId, bool)>),
+    /// A port has accepted [`Action::ProbePorts`].
+    PortAccepted(VipId),
+    /// An operator has given this command, and it is about to be validated. If it moves VIPs, their next owners are tested first.
+    Prepare(NodeCommand),
     /// The members that run, but whose connections are refused because their release is too old. This replaces the previous set.
     TooOld(BTreeSet<NodeId>),
     /// The level of the newest connection to that node. It follows [`Input::Connected`]. Without it, the node has all levels.
     Level(NodeId, haclusterd_proto::Level),
 }
+
+/// The ports of the VIPs that have some, but no key `ports`.
+pub type KnownPorts = BTreeMap<VipId, BTreeSet<u16>>;
 
 /// An operator's last `move` of a VIP, if it has named this node, has overruled hosts, or other nodes may have missed it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -522,16 +539,18 @@ pub enum Action {
     Probe(VipId),
     /// Like [`Action::Probe`], but sent only to this MAC address.
     ProbeHost(VipId, MacAddr),
+    /// Test these ports of the VIP, because the switch may drop probes.
+    ProbePorts(VipId, BTreeSet<u16>),
     /// Connect to another node's VIP as a client does. If that fails, connect to these members, to learn whether this node's own
     /// network works.
     TryVip {
         /// The VIP.
         vip: VipId,
-        /// The sockets on which the owner's nginx accepts connections.
+        /// The sockets on which the owner's service accepts connections. Empty: only ask by ARP.
         sockets: Vec<SocketAddr>,
         /// The other members and their addresses.
         members: Vec<(NodeId, IpAddr)>,
-        /// The VIP's sockets whose ports a node accepts at its own address, so that they must be open too.
+        /// The VIP's sockets that must accept. Of the others, one is enough.
         open: Vec<SocketAddr>,
         /// Connect to these addresses of the owner instead, because it would balance a connection to the VIP.
         instead: Vec<IpAddr>,
@@ -548,7 +567,6 @@ pub enum Action {
         /// The VIP.
         vip: VipId,
         /// Its addresses and ports. 0.0.0.0 is any address of this host. Empty: no longer watch the VIP.
-        /// Port 0 only asks for [`Traffic::HttpsServed`].
         sockets: Vec<SocketAddr>,
         /// The addresses of all nodes, which are no clients.
         nodes: Arc<[IpAddr]>,
@@ -580,6 +598,8 @@ pub enum Action {
     StoreTerm(Term),
     /// Store these moves instead of all earlier ones.
     StoreMoves(Vec<StoredMove>),
+    /// Store these ports instead of all earlier ones.
+    StorePorts(KnownPorts),
     /// Run the hooks for this change.
     Notify(Box<StateChange>),
     /// Add this to the history, with the present time.
@@ -636,6 +656,8 @@ impl Config {
             gateway: false,
             standby: false,
             moves: Vec::new(),
+            known_ports: KnownPorts::new(),
+            has_takeover_program: false,
             fenced: true,
             strict_health: true,
             release_if_all_failed: false,

@@ -2,7 +2,25 @@
 
 use haclusterd_proto::NodeId;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// The ports of HTTP and HTTPS.
+pub const WEB_PORTS: [u16; 2] = [80, 443];
+
+/// What the configuration says about a VIP's TCP ports.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct PortConfig {
+    /// T1: those of them on which its owner listens are its ports.
+    pub candidates: BTreeSet<u16>,
+    /// All candidates are its ports, because the key `ports` lists them.
+    pub are_written: bool,
+    /// T2: a node without them does not serve the VIP, whatever its checks say. Other nodes test them.
+    pub are_binding: bool,
+    /// T3: for how long they may be closed on the owner.
+    pub patience: Duration,
+}
 
 /// The ports at which these listening sockets accept connections to the address.
 pub fn ports_at(sockets: &[SocketAddr], ip: IpAddr) -> impl Iterator<Item = u16> {
@@ -17,9 +35,9 @@ pub fn ports_at(sockets: &[SocketAddr], ip: IpAddr) -> impl Iterator<Item = u16>
 pub enum Attempt {
     /// The VIP accepted a connection.
     Reached,
-    /// It has no known port, and answered an ARP request or a neighbor solicitation.
+    /// No port was tried, and it answered an ARP request or a neighbor solicitation.
     Answered,
-    /// It answered only that, and no node has its ports open. A firewall may admit clients, but not this node.
+    /// It answered only that, and no port had to be open. A firewall may admit clients, but not this node.
     Closed {
         /// The members that answered a connection.
         reaches: Vec<NodeId>,
@@ -40,7 +58,7 @@ pub struct PortTarget {
     pub node: NodeId,
     /// Its own address in the subnet.
     pub address: IpAddr,
-    /// The ports, each with whether the node's service listens on that address too.
+    /// The ports, each with whether the node's service listens on that address too. Empty: only ask by ARP.
     pub ports: Vec<(u16, bool)>,
 }
 
@@ -51,8 +69,6 @@ pub enum Traffic {
     NodeIgnored,
     /// A client got no answer. It may be one that the firewall is meant to keep out.
     ClientIgnored,
-    /// A client got an answer at port 443, which is not known to belong to the service.
-    HttpsServed,
     /// A client got no answer, although it has had one before.
     ClientLost,
     /// A node got an answer.
@@ -61,6 +77,6 @@ pub enum Traffic {
     ClientServed,
     /// Open connections are served, but so slowly that the link must be full.
     Delayed,
-    /// So many connections to port 80 wait for the service that new ones get no answer.
+    /// So many connections wait for the service that new ones get no answer.
     Queued,
 }

@@ -10,14 +10,14 @@
 mod check;
 pub(crate) mod rounds;
 
-pub use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outage, Outcome, Subject, Track};
+pub use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outcome, Subject, Track};
 pub(crate) use check::Effect;
 
 use crate::time::Instant;
 use check::Check;
+use haclusterd_proto::Priority;
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::CheckState;
-use haclusterd_proto::{Priority, VipId};
 use rounds::{Answer, Company, Rounds};
 use serde::Serialize;
 
@@ -29,6 +29,15 @@ pub(crate) enum Trust {
     New,
     /// All, because they have passed for the previous incarnation.
     All,
+}
+
+/// What a VIP's ports say about its service. They grade a failed script or process check with a weight (T2).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PortEvidence {
+    /// The VIP has none. So the check only shows an outage if it misses a known server.
+    Missing,
+    Open,
+    Closed,
 }
 
 /// How much a result says about the service.
@@ -190,13 +199,7 @@ impl CheckSet {
         for check in &self.checks {
             let evidence: Vec<_> = check.evidence(Trust::Nothing).collect();
             let effect = check.effect_as(Some(1), None, Trust::Nothing);
-            effects.push((
-                effect,
-                check.failure_as(None),
-                evidence,
-                check.outage().cloned(),
-                check.misses_proxy(),
-            ));
+            effects.push((effect, check.failure_as(None), evidence, check.misses_server()));
         }
         effects
     }
@@ -223,26 +226,10 @@ impl CheckSet {
 
     /// Whether a check is down, but the service answers anyway: each test that fails is a side task, or is outweighed by one
     /// that passes.
-    pub(crate) fn shows_answers(&self, vip: VipId, tracks: Option<&[Track]>, trust: Trust) -> bool {
-        self.has_only_flaws(tracks, trust, |_, outage| {
-            outage.dead.contains(&vip) || outage.starting.contains(&vip)
-        })
-    }
-
-    /// Like [`CheckSet::shows_answers`]. `counts`: whether the outage that the named script has found is more than a flaw.
-    pub(crate) fn has_only_flaws(
-        &self,
-        tracks: Option<&[Track]>,
-        trust: Trust,
-        counts: impl Fn(&str, &Outage) -> bool,
-    ) -> bool {
+    pub(crate) fn has_only_flaws(&self, tracks: Option<&[Track]>, trust: Trust, ports: PortEvidence) -> bool {
         if self.worst_degree(tracks) != Some(Degree::Down) {
             return false;
         }
-
-        let misses_proxy = self
-            .counted(tracks)
-            .any(|(check, _, reverse)| check.misses_proxy() && check.may_test_service(reverse));
 
         let mut passing = Vec::new();
         let mut failing = Vec::new();
@@ -253,7 +240,11 @@ impl CheckSet {
             }
 
             if check.failure_as(reverse) == Some(Degree::Down) {
-                let is_outage = check.outage().is_some_and(|outage| counts(check.name(), outage));
+                let is_outage = match ports {
+                    PortEvidence::Missing => check.misses_server(),
+                    PortEvidence::Open => false,
+                    PortEvidence::Closed => true,
+                };
                 if check.is_side_task(weight, reverse) && !is_outage {
                     continue;
                 }
@@ -262,12 +253,25 @@ impl CheckSet {
             for (subject, works) in check.evidence(trust) {
                 if !works {
                     failing.push(Test { subject, importance });
-                } else if subject != Subject::Network && !(misses_proxy && check.is_of_nginx()) {
+                } else if subject != Subject::Network {
                     passing.push(Test { subject, importance });
                 }
             }
         }
         failing.iter().all(|failed| passing.iter().any(|passed| passed.outweighs(failed)))
+    }
+
+    /// Whether a check with a weight has failed.
+    pub(crate) fn has_weighted_failure(&self, tracks: Option<&[Track]>) -> bool {
+        self.counted(tracks).any(|(check, weight, reverse)| {
+            check.importance(weight) < u16::MAX && check.failure_as(reverse).is_some()
+        })
+    }
+
+    /// Whether a check has failed because a known server does not run.
+    pub(crate) fn misses_server(&self, tracks: Option<&[Track]>) -> bool {
+        self.counted(tracks)
+            .any(|(check, _, reverse)| check.misses_server() && check.failure_as(reverse).is_some())
     }
 
     /// The degree in which this result speaks against the node. `None`: it does not.

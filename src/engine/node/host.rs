@@ -1,9 +1,8 @@
-//! What the daemon reports about this host: its addresses, its links and nginx's sockets.
+//! What the daemon reports about this host: its addresses, its links and its sockets.
 
 use crate::time::Instant;
 use haclusterd_proto::{MacAddr, VipId};
 use serde::Serialize;
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 /// This host, as the daemon last described it.
@@ -11,11 +10,8 @@ use std::net::{IpAddr, SocketAddr};
 pub(crate) struct Host {
     /// See [`Input::Macs`](crate::Input::Macs).
     pub macs: Vec<MacAddr>,
-    /// See [`Input::Sockets`](crate::Input::Sockets).
+    /// Its listeners on the VIPs' binding ports, which other nodes test. Those for all addresses come first.
     pub sockets: Vec<SocketAddr>,
-    /// See [`Input::Proxied`](crate::Input::Proxied).
-    #[serde(skip)] // no host of the model connects to another
-    pub proxied: BTreeMap<VipId, bool>,
     /// See [`Input::RealServers`](crate::Input::RealServers).
     pub real_servers: Vec<(VipId, IpAddr)>,
     /// When a failed interface of a VIP last became usable. `None`: never.

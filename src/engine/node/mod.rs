@@ -9,7 +9,8 @@ mod gateway;
 pub mod health;
 pub(crate) mod history;
 pub(crate) mod hold_down;
-mod host;
+pub(crate) mod host;
+pub(crate) mod listening;
 mod local_health;
 pub mod pool;
 mod stalls;
@@ -19,9 +20,11 @@ use crate::interface::Config;
 use crate::reach::ports::Ports;
 use crate::text::reason::OwnerReason;
 use crate::time::Instant;
+use haclusterd_proto::VipId;
 use haclusterd_proto::readiness::Readiness;
-use health::Trust;
+use health::{Track, Trust};
 use host::Host;
+use listening::Listening;
 use local_health::LocalHealth;
 use serde::Serialize;
 use std::time::Duration;
@@ -57,6 +60,9 @@ pub(crate) struct Node {
     pub host: Host,
     #[serde(skip)] // the model has no gateway
     pub gateway: gateway::Gateway,
+    /// Which ports the VIPs have, and whether this host listens there.
+    #[serde(skip)] // the model's VIPs have no ports
+    pub listening: Listening,
     /// Which ports of the nodes are open.
     #[serde(skip)] // no host of the model connects to another
     pub ports: Ports,
@@ -90,6 +96,7 @@ impl Node {
             health: LocalHealth::new(&config, now),
             host: Host::default(),
             gateway: gateway::Gateway::default(),
+            listening: Listening { stored: config.known_ports.clone(), ..Listening::default() },
             ports: Ports::default(),
             readiness: Readiness::default(),
             stalls: Default::default(),
@@ -116,6 +123,13 @@ impl Node {
     /// Which checks without a result count as passed for a VIP that this node already owns.
     pub(crate) fn trust(&self, now: Instant) -> Trust {
         if self.is_resuming(now) { Trust::All } else { Trust::New }
+    }
+
+    /// Whether a check of the VIP or virtual router is down, but its service answers anyway.
+    pub(crate) fn shows_answers(&self, vip: VipId, tracks: Option<&[Track]>, now: Instant) -> bool {
+        let ports = self.listening.of(vip);
+        !ports.is_dead()
+            && self.health.checks.has_only_flaws(tracks, self.trust(now), ports.evidence_for_checks())
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -74,6 +74,8 @@ pub(crate) enum Effect {
         after_lapse: bool,
     },
     LeaseExpired,
+    /// The VIP has another owner, or none.
+    OwnerChanged,
     /// A better candidate waits for the next port tests.
     NeedsPortTests,
 }

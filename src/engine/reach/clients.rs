@@ -3,7 +3,6 @@
 //! Observers are not clients: a firewall may admit only a CDN. So while they do not reach the owner, it watches the new
 //! connections to the VIP.
 
-use super::proxy_port::add_port;
 use super::reports::Reports;
 use super::verdict::{Evidence, Signs};
 use super::vip_ports::VipPorts;
@@ -57,11 +56,6 @@ impl Watch {
             self.pending = None;
             return;
         }
-        if traffic == Traffic::HttpsServed {
-            self.seen = self.seen.max(Some(traffic));
-            self.pending.take_if(|(pending, _)| *pending < traffic);
-            return;
-        }
         if traffic == Traffic::ClientLost && !std::mem::replace(&mut self.has_lost_one, true) {
             return;
         }
@@ -108,10 +102,6 @@ impl Clients {
             };
             self.watch.insert(watch).confirm(view.now);
             sockets = sockets_to_watch(config, view);
-            // A firewall may admit only clients, and only to port 443.
-            if signs.is_unproven && signs.is_missed {
-                add_port(&mut sockets, 0);
-            }
         }
         let requested = (!sockets.is_empty()).then(|| (sockets, view.node.ports.table.addresses.clone()));
         if requested != self.requested {
@@ -179,7 +169,7 @@ fn is_translated(cloud: Option<Cloud>, ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use Traffic::{ClientIgnored, ClientLost, ClientServed, HttpsServed, NodeIgnored};
+    use Traffic::{ClientIgnored, ClientLost, ClientServed, NodeIgnored};
 
     /// What is confirmed after this traffic, which comes once a second.
     fn seen(all: &[Traffic]) -> Option<Traffic> {
@@ -190,12 +180,6 @@ mod tests {
             watch.confirm(now);
         }
         watch.seen
-    }
-
-    #[test]
-    fn https_excuses_ignored_clients_but_no_lost_ones() {
-        assert_eq!(seen(&[ClientIgnored, HttpsServed].repeat(5)), Some(HttpsServed));
-        assert_eq!(seen(&[ClientLost, HttpsServed].repeat(5)), Some(ClientLost));
     }
 
     #[test]

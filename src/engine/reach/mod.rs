@@ -11,13 +11,11 @@ mod clients;
 mod observer;
 mod port_tests;
 pub(crate) mod ports;
-mod proxy_port;
 mod reports;
-mod stand_in;
 mod verdict;
 mod vip_ports;
 
-pub use crate::interface::reach::{Attempt, PortTarget, Traffic, ports_at};
+pub use crate::interface::reach::{Attempt, PortConfig, PortTarget, Traffic, WEB_PORTS, ports_at};
 pub(crate) use vip_ports::VipPorts;
 
 use crate::election::peers;
@@ -33,9 +31,8 @@ use haclusterd_proto::cluster::{Message, Observation};
 use haclusterd_proto::control::Health;
 use haclusterd_proto::reach::Serving;
 use observer::Observer;
-use proxy_port::ProxyPort;
 use reports::Reports;
-use stand_in::StandIn;
+use std::net::SocketAddr;
 use std::time::Duration;
 use verdict::{Judge, Signs};
 
@@ -46,10 +43,10 @@ const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// If the owner still serves clients after observers have missed the VIP for this long, closed ports count as intended.
 /// The observers then stop reporting them, so this time must allow for lost and late messages.
 const INTENDED_AFTER: Duration = Duration::from_secs(10);
-/// A VIP changes its owner at most once in this time because it is unreachable.
-pub(crate) const HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
-/// After a handover because of a dead port, this node is no candidate for so long. The others may still rank it first.
-const DEAD_PORT_PAUSE: Duration = Duration::from_secs(5);
+/// A VIP changes its owner at most once in this time because it is unreachable. For so long, that owner ranks as blocked (T6).
+const HANDOVER_INTERVAL: Duration = Duration::from_secs(600);
+/// After a handover because clients do not reach it, this node is no candidate for so long. The others may still rank it first.
+const PAUSE: Duration = Duration::from_secs(5);
 
 /// What this node knows about the reachability of one VIP.
 #[derive(Clone, Default)]
@@ -57,7 +54,6 @@ pub(crate) struct Reachability {
     observer: Observer,
     reports: Reports,
     clients: Clients,
-    proxy_port: ProxyPort,
     /// This node's verdict. `None`: it does not own the VIP, or there is no sign of a problem.
     verdict: Option<Serving>,
     /// Since when the owner does not serve clients.
@@ -69,39 +65,18 @@ pub(crate) struct Reachability {
     all_clear_at: Option<Instant>,
     /// When an owner last handed the VIP over because it was unreachable.
     handed_over_at: Option<Instant>,
-    stand_in: StandIn,
-    /// The dead port because of which this node has handed the VIP over, and the end of its [`DEAD_PORT_PAUSE`].
-    dead_port: Option<(Ineligible, Instant)>,
+    /// T6: until when this node ranks as blocked, because it has handed the VIP over as unreachable.
+    blocked_until: Instant,
+    /// Why this node has just handed the VIP over, and the end of its [`PAUSE`].
+    pause: Option<(Ineligible, Instant)>,
 }
 
 impl Reachability {
     // Inputs.
 
     /// Handles [`Input::Traffic`](crate::Input::Traffic).
-    pub(crate) fn note_traffic(&mut self, traffic: Traffic, facts: &Facts, view: &View) {
-        let ports = VipPorts::new(&facts.config, view);
-        let counts = match traffic {
-            // Other checks can tell by themselves whether the service is full or hangs.
-            Traffic::Queued => ports.is_proxied(),
-            Traffic::ClientIgnored | Traffic::NodeIgnored => {
-                !self.proxy_port.is_unproven(view.me(), &ports) || self.is_https_missed(&ports, view)
-            }
-            _ => true,
-        };
-        if counts {
-            self.clients.note(traffic, view.now);
-        }
-
-        if matches!(traffic, Traffic::ClientServed | Traffic::NodeServed) {
-            self.stand_in.note_answer();
-        }
-    }
-
-    /// Whether the observers have tried port 443 too. One that knows of no proxy, such as a witness, has not.
-    fn is_https_missed(&self, ports: &VipPorts, view: &View) -> bool {
-        let mut peers = view.election.active_peers(view.now).map(|(node, _)| node);
-        self.reports.is_missed(view.now)
-            && peers.any(|node| self.reports.misses(node, view.now) && !ports.sockets_of(node).is_empty())
+    pub(crate) fn note_traffic(&mut self, traffic: Traffic, now: Instant) {
+        self.clients.note(traffic, now);
     }
 
     /// Whether this attempt has failed, and the one before has not.
@@ -111,14 +86,30 @@ impl Reachability {
 
     /// Notes the result of this node's own attempt, and sends a report to all members if this or another observer
     /// misses the VIP.
-    pub(crate) fn tried(&mut self, attempt: Attempt, facts: &Facts, view: &View, outbox: &mut Outbox) {
+    pub(crate) fn tried(
+        &mut self,
+        attempt: Attempt,
+        accepted: Vec<SocketAddr>,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
         let Some((owner, _)) = facts.owning_peer(view) else { return };
-        let ports = VipPorts::new(&facts.config, view);
+        let has_connected = attempt == Attempt::Reached && !accepted.is_empty();
+        self.observer.note_accepted(accepted);
 
-        let attempt = self.proxy_port.weigh(attempt, facts.is_routed, owner, &ports);
-        let is_news = attempt == Attempt::Reached && self.proxy_port.note_connection(owner, &ports, view);
-        let report = self.observer.tried(attempt, &self.reports, view);
-        let Some(reaches) = (if is_news { Some(vec![owner]) } else { report }) else { return };
+        let attempt = match attempt {
+            Attempt::Closed { reaches } if VipPorts::new(&facts.config, view).is_any_accepted() => {
+                Attempt::Missed { reaches }
+            }
+            other => other,
+        };
+        let Some(reaches) = self.observer.tried(attempt, &self.reports, view) else {
+            if has_connected {
+                tell_later_observers(owner, facts, view, outbox);
+            }
+            return;
+        };
 
         let missed_for = self.observer.missed_for(view.now);
         self.reports.note(view.me(), missed_for, reaches.clone(), view.now);
@@ -129,15 +120,15 @@ impl Reachability {
 
     /// Stores another observer's report, if it is about the present owner.
     pub(crate) fn receive_report(&mut self, from: NodeId, report: Observation, facts: &Facts, now: Instant) {
-        // The owner is no observer. Its reminder may arrive before this node knows the owner.
-        if from == report.owner && report.missed_ms.is_none() {
-            return self.proxy_port.note_reminder();
-        }
-        if facts.owner_node() != Some(report.owner) || report.reaches.len() > peers::MAX_PEERS {
+        // An owner is no observer.
+        if facts.owner_node() != Some(report.owner)
+            || from == report.owner
+            || report.reaches.len() > peers::MAX_PEERS
+        {
             return;
         }
-        if report.missed_ms.is_none() && report.reaches.contains(&report.owner) {
-            self.proxy_port.note_open();
+        if report.missed_ms.is_none() && self.reports.missed_by(now) == 0 {
+            self.observer.note_other_connection(now);
         }
 
         let missed_for = report.missed_ms.map(|ms| Duration::from_millis(ms.into()));
@@ -151,7 +142,6 @@ impl Reachability {
     pub(crate) fn note_new_owner(&mut self, position: usize, now: Instant) {
         self.observer.restart(position, now);
         self.reports = Reports::default();
-        self.proxy_port.note_new_owner();
         self.all_clear_at = None;
 
         let has_just_recovered = self.recovered_at.take().is_some_and(|at| now.since(at) < VERDICT_TIME);
@@ -163,15 +153,7 @@ impl Reachability {
     /// Allows the owner to hand an unreachable VIP over again, even if [`HANDOVER_INTERVAL`] has not passed.
     pub(crate) fn forgive(&mut self) {
         (self.recovered_at, self.handed_over_at) = (None, None);
-        self.stand_in = StandIn::default();
-    }
-
-    /// Like [`Reachability::note_new_owner`], if that is this node. After an offer, the VIP may still be closed here.
-    pub(crate) fn note_takeover(&mut self, position: usize, now: Instant) {
-        self.note_new_owner(position, now);
-        if self.stand_in.note_takeover(now) {
-            self.handed_over_at = None;
-        }
+        self.blocked_until = Instant::default();
     }
 
     // Steps.
@@ -185,12 +167,6 @@ impl Reachability {
         view: &View,
         outbox: &mut Outbox,
     ) -> bool {
-        if facts.is_held() && self.proxy_port.must_remind(view) {
-            let (vip, owner) = (facts.config.id, view.me());
-            let report = Observation { vip, owner, missed_ms: None, reaches: vec![owner] };
-            outbox.send_to_all(view.election.listeners(), &Message::Observation(report));
-        }
-
         let signs = self.signs(facts, view);
         self.clients.watch(signs, &facts.config, view, outbox);
         let verdict = self.judge(facts, view);
@@ -200,7 +176,7 @@ impl Reachability {
         if has_new_owner {
             return false;
         }
-        self.observer.step(&mut self.reports, &mut self.proxy_port, facts, view, outbox);
+        self.observer.step(&mut self.reports, facts, view, outbox);
         facts.owner.is_some() && self.follow_verdict(facts, view, outbox)
     }
 
@@ -212,12 +188,7 @@ impl Reachability {
         let ports = VipPorts::new(&facts.config, view);
         let is_missed = facts.is_routed_here && self.reports.is_missed(view.now);
         let is_silent = ports.is_any_silent(view.me());
-        let is_unproven = self.proxy_port.is_unproven(view.me(), &ports) && ports.is_proxy_port_in_use();
-        let awaits_answer = self.stand_in.awaits_answer(view.now);
-
-        let signs = Signs { is_missed, is_silent, is_unproven };
-        (is_missed || is_silent || is_unproven || awaits_answer || ports.are_all_closed(view.me()))
-            .then_some(signs)
+        (is_missed || is_silent || ports.are_all_closed(view.me())).then_some(Signs { is_missed, is_silent })
     }
 
     /// This node's verdict, as it must be now.
@@ -234,12 +205,6 @@ impl Reachability {
         // Before this time, the owner may have sent its verdict without knowing that observers miss the VIP.
         if serving == Some(Serving::Yes) && self.reports.missed_for(now) >= INTENDED_AFTER {
             self.observer.accept_closed_ports();
-        }
-        if serving == Some(Serving::Yes) {
-            self.proxy_port.note_clients();
-        }
-        if serving == Some(Serving::Yes) || self.observer.has_connected() == Some(true) {
-            self.stand_in.note_service();
         }
 
         if self.all_clear_at.take_if(|at| *at <= now).is_some() {
@@ -263,8 +228,8 @@ impl Reachability {
 
     /// When [`Reachability::step`] must be called again, or a handover becomes due.
     pub(crate) fn next(&self, now: Instant) -> Next {
-        let pause_end = self.dead_port.as_ref().map(|(_, until)| *until);
-        let changes = [self.handover_at(), self.all_clear_at, pause_end, Some(self.stand_in.ends_at())];
+        let pause_end = self.pause.as_ref().map(|(_, until)| *until);
+        let changes = [self.handover_at(), self.all_clear_at, pause_end, Some(self.blocked_until)];
         self.observer.next(now).min(self.clients.next(now)).min(Next::changes(&changes, now))
     }
 
@@ -309,46 +274,35 @@ impl Reachability {
             && self.handed_over_at.is_none_or(|at| now.since(at) >= HANDOVER_INTERVAL)
     }
 
-    pub(crate) fn stand_in(&self) -> &StandIn {
-        &self.stand_in
-    }
-
-    /// G10: see [`StandIn::note_offer`] and [`StandIn::end_if_needless`].
-    pub(crate) fn update_stand_in(
-        &mut self,
-        refused_until: Option<Instant>,
-        is_moved_here: bool,
-        facts: &Facts,
-        view: &View,
-    ) {
-        let other_owner = facts.owning_peer(view).map(|(node, _)| node);
-        self.stand_in.note_offer(refused_until, other_owner, view.now);
-        self.stand_in.end_if_needless(is_moved_here, view);
-    }
-
-    /// G10: whether this node stands in, but has answered nobody, although clients or observers have tried.
-    pub(crate) fn stands_in_vain(&self, now: Instant) -> bool {
-        let is_missed = self.reports.is_missed(now)
-            && self.reports.missed_for(now) >= VERDICT_TIME + ANNOUNCEMENT_TIMEOUT
-            && self.verdict != Some(Serving::Yes);
-
-        self.stand_in.awaits_answer(now) && (is_missed || self.is_handover_due(now))
-    }
-
-    pub(crate) fn note_giving_back(&mut self, now: Instant) {
-        if self.stands_in_vain(now) {
-            self.stand_in.give_up();
-        }
-    }
-
     /// Notes that this node hands the VIP over because of this dead port.
     pub(crate) fn leave_dead_port(&mut self, why: Ineligible, now: Instant) {
-        self.dead_port = Some((why, now + DEAD_PORT_PAUSE));
+        self.pause = Some((why, now + PAUSE));
     }
 
-    /// The dead port because of which this node has just handed the VIP over.
-    pub(crate) fn left_dead_port(&self, now: Instant) -> Option<Ineligible> {
-        self.dead_port.clone().filter(|(_, until)| now < *until).map(|(why, _)| why)
+    /// Notes that this node hands the VIP over because it is unreachable here.
+    pub(crate) fn leave_unreachable(&mut self, why: Ineligible, now: Instant) {
+        self.pause = Some((why, now + PAUSE));
+        self.blocked_until = now + HANDOVER_INTERVAL;
+    }
+
+    /// Why this node has just handed the VIP over, and is no candidate yet.
+    pub(crate) fn why_paused(&self, now: Instant) -> Option<Ineligible> {
+        self.pause.clone().filter(|(_, until)| now < *until).map(|(why, _)| why)
+    }
+
+    /// T6. No answer proves that the firewall is open again: it may only admit one client, the other nodes, or some ports.
+    pub(crate) fn was_unreachable(&self, now: Instant) -> bool {
+        now < self.blocked_until
+    }
+
+    /// From which nodes the VIP was unreachable here. `None`: this node does not rank as blocked for that.
+    pub(crate) fn why_blocked(&self, now: Instant) -> Option<Ineligible> {
+        if self.was_unreachable(now) { self.pause.clone().map(|(why, _)| why) } else { None }
+    }
+
+    /// Ends T6, because an operator has moved the VIP here, or its interface has changed.
+    pub(crate) fn unblock(&mut self) {
+        self.blocked_until = Instant::default();
     }
 
     // The candidates.
@@ -361,24 +315,6 @@ impl Reachability {
         };
         let blockage = VipPorts::new(&facts.config, view).blockage(node, serving_owner)?;
         (!is_saturated(node, view)).then_some(blockage)
-    }
-
-    /// Whether the ports that clients use pass the tests on this node.
-    pub(crate) fn are_own_ports_open(&self, ports: &VipPorts, view: &View) -> bool {
-        ports.are_own_open(ports.is_proxied() && !self.proxy_port.is_unproven(view.me(), ports))
-    }
-
-    /// Whether there is an owner that may still serve clients, whatever its checks say.
-    pub(crate) fn owner_may_answer(&self, facts: &Facts, view: &View) -> bool {
-        let Some(owner) = facts.owner_node() else { return false };
-
-        // A node that finishes connections cannot try the VIP, but it tests the owner's own address.
-        let ports = VipPorts::new(&facts.config, view);
-        let is_refused = match self.observer.has_connected() {
-            Some(has_connected) if !self.proxy_port.hides_service(owner, &ports) => !has_connected,
-            _ => ports.has_stopped_accepting(owner),
-        };
-        !is_refused || self.serving(facts, view) == Some(Serving::Yes)
     }
 
     /// Whether tests or observers reach that node better than this one.
@@ -402,6 +338,15 @@ impl Reachability {
     /// Whether the observers that missed the VIP at its last owner do not reach this node either.
     pub(crate) fn is_out_of_reach(&self, view: &View) -> bool {
         self.reports.missed_by(view.now) > 1 && !self.reports.reach(view.me(), view.now)
+    }
+}
+
+/// T7: tells the observers after this one that they need not connect.
+fn tell_later_observers(owner: NodeId, facts: &Facts, view: &View, outbox: &mut Outbox) {
+    let observers = observer::observers(owner, &facts.config, view);
+    for to in observers.into_iter().skip_while(|node| *node != view.me()).skip(1) {
+        let report = Observation { vip: facts.config.id, owner, missed_ms: None, reaches: Vec::new() };
+        outbox.send(to, Message::Observation(report));
     }
 }
 

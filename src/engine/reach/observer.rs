@@ -1,23 +1,27 @@
 //! This node's attempts to connect to a VIP that another node owns.
 //!
 //! An observer *misses* the VIP when three attempts in a row have failed while it still reached another host on the same
-//! network.
+//! network. An attempt fails if no port accepts, or if a written one or one that this node has seen open does not (T5).
+//!
+//! While all is well, only the first observer connects, and tells the others (T7). If it cannot, the next one does. In between,
+//! they ask by ARP.
 
-use super::proxy_port::ProxyPort;
 use super::reports::Reports;
 use super::vip_ports::VipPorts;
 use crate::election::peers::Peer;
-use crate::interface::reach::Attempt;
+use crate::interface::reach::{Attempt, ports_at};
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
+use crate::reach::ports::pace::CONNECT_INTERVAL;
 use crate::reach::ports::{FAILURES_UNTIL_MISSED, RETRY_INTERVAL, TRY_INTERVAL};
 use crate::time::schedule::Next;
 use crate::time::{Instant, PROBE_INTERVAL};
 use crate::view::{Facts, View};
 use haclusterd_proto::{NodeId, VipId};
 use siphasher::sip::SipHasher13;
+use std::collections::BTreeSet;
 use std::hash::Hasher;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// Maximum number of observers of a VIP. So the cost for the owner does not grow with the cluster.
@@ -37,22 +41,17 @@ pub(super) struct Observer {
     /// Number of attempts in a row that have failed, and when the first one did.
     failures: u32,
     missed_since: Option<Instant>,
-    /// The VIP has accepted a connection of this node, and no client has shown since that closed ports are intended.
-    was_open: bool,
-    /// Whether the present owner has accepted the last attempt. `None`: this node makes none.
-    has_connected: Option<bool>,
+    /// The VIP's sockets that have accepted a connection of this node, unless a client has shown since that closed ports are intended.
+    seen_open: BTreeSet<SocketAddr>,
+    /// When the next attempt must connect, even if all is well.
+    connect_at: Instant,
+    /// The owner's sockets at the last connection.
+    tried_sockets: Vec<SocketAddr>,
 }
 
 impl Observer {
     /// Asks the daemon to connect to the VIP, if this node is one of its observers and the next attempt is due.
-    pub(crate) fn step(
-        &mut self,
-        reports: &mut Reports,
-        proxy_port: &mut ProxyPort,
-        facts: &Facts,
-        view: &View,
-        outbox: &mut Outbox,
-    ) {
+    pub(crate) fn step(&mut self, reports: &mut Reports, facts: &Facts, view: &View, outbox: &mut Outbox) {
         // The kernel forgets the neighbors of a link that is down.
         let has_links = facts.link_down.is_none() && (facts.has_interface || view.is_witness());
         if std::mem::replace(&mut self.had_links, has_links) != has_links {
@@ -78,6 +77,15 @@ impl Observer {
             let offset = Duration::from_millis(view.me().0[15].into());
             self.next = view.now + interval * 3 / 4 + offset;
 
+            let ports = VipPorts::new(&facts.config, view);
+            let sockets = ports.sockets_of(owner);
+            let is_in_doubt =
+                self.failures > 0 || reports.missed_by(view.now) > 0 || ports.is_any_closed(owner);
+            let connects = is_in_doubt || self.connect_at <= view.now || sockets != self.tried_sockets;
+            if !connects && facts.is_routed {
+                return;
+            }
+
             // If another observer misses the VIP, this one may have to contradict it.
             let may_wait =
                 !facts.is_routed && self.known_until <= view.now && reports.missed_by(view.now) == 0;
@@ -86,10 +94,13 @@ impl Observer {
             }
 
             self.known_until = view.now + NEIGHBOR_LIFETIME;
-            outbox.push(try_vip(owner, proxy_port, &facts.config, view));
+            if connects {
+                self.tried_sockets.clone_from(&sockets);
+            }
+            let sockets = if connects { sockets } else { Vec::new() };
+            outbox.push(self.try_vip(owner, sockets, &facts.config, view));
         } else {
             self.forget_failures();
-            self.has_connected = None;
             self.next = view.now + interval;
         }
     }
@@ -107,41 +118,56 @@ impl Observer {
     /// Begins to observe a new owner. VIPs that have moved together are tried in the order of their positions.
     pub(crate) fn restart(&mut self, position: usize, now: Instant) {
         self.forget_failures();
-        self.has_connected = None;
+        self.connect_at = now;
         self.next = now + TRY_INTERVAL + PROBE_INTERVAL * u32::try_from(position).unwrap_or(u32::MAX);
+    }
+
+    /// T7: notes that an observer that comes before this one has connected. So this one only does if that is not repeated.
+    pub(crate) fn note_other_connection(&mut self, now: Instant) {
+        // This node makes its own first connection, from which it learns the open ports.
+        if !self.seen_open.is_empty() {
+            self.connect_at = now + CONNECT_INTERVAL + TRY_INTERVAL * 2;
+        }
     }
 
     /// Stops treating closed ports as failures, until the VIP accepts a connection of this node again.
     pub(crate) fn accept_closed_ports(&mut self) {
-        self.was_open = false;
+        self.seen_open.clear();
     }
 
     /// Whether this attempt has failed, and the one before has not.
     pub(crate) fn is_first_failure(&self, attempt: &Attempt) -> bool {
         let has_failed = match attempt {
             Attempt::Missed { .. } => true,
-            Attempt::Closed { .. } => self.was_open,
+            Attempt::Closed { .. } => !self.seen_open.is_empty(),
             Attempt::Reached | Attempt::Answered | Attempt::Unknown => false,
         };
         has_failed && self.failures == 0
+    }
+
+    /// Notes the sockets that have accepted an attempt.
+    pub(crate) fn note_accepted(&mut self, sockets: Vec<SocketAddr>) {
+        self.seen_open.extend(sockets);
     }
 
     /// Notes the result of an attempt. If this node must send a report, returns the members that it has reached instead
     /// of the VIP.
     pub(crate) fn tried(&mut self, attempt: Attempt, reports: &Reports, view: &View) -> Option<Vec<NodeId>> {
         let now = view.now;
-        self.has_connected = Some(attempt == Attempt::Reached);
 
         match attempt {
             Attempt::Unknown => None,
             // A node that reaches the VIP only reports that while an observer misses it.
             Attempt::Reached | Attempt::Answered => {
-                self.was_open |= attempt == Attempt::Reached;
+                if attempt == Attempt::Reached {
+                    // The attempt after this time is the one that connects.
+                    self.connect_at = self.connect_at.max(now + (CONNECT_INTERVAL - TRY_INTERVAL / 2));
+                }
                 self.forget_failures();
                 (reports.missed_by(now) > 0).then(Vec::new)
             }
             // The ports may be closed on purpose, so this node only takes back an earlier report.
-            Attempt::Closed { .. } if !self.was_open => {
+            Attempt::Closed { .. } if self.seen_open.is_empty() => {
                 self.forget_failures();
                 reports.misses(view.me(), now).then(Vec::new)
             }
@@ -154,13 +180,33 @@ impl Observer {
         }
     }
 
-    pub(crate) fn has_connected(&self) -> Option<bool> {
-        self.has_connected
-    }
-
     /// How long the attempts have failed. `None`: the last one did not.
     pub(crate) fn missed_for(&self, now: Instant) -> Option<Duration> {
         self.missed_since.map(|since| now.since(since))
+    }
+
+    /// The action for one attempt.
+    fn try_vip(&self, owner: NodeId, sockets: Vec<SocketAddr>, config: &VipConfig, view: &View) -> Action {
+        let ports = VipPorts::new(config, view);
+        let mut members = Vec::new();
+        for (node, peer) in view.election.active_peers(view.now) {
+            let mut addresses = ports.addresses_of(node);
+            if addresses.is_empty() {
+                addresses.extend(peer.record().map(|record| record.addr.ip()));
+            }
+            members.extend(addresses.into_iter().map(|addr| (node, addr)));
+        }
+
+        let mut open = ports.only_open_elsewhere(owner);
+        open.extend(&self.seen_open);
+        if config.ports.are_written {
+            for &ip in &config.ips {
+                open.extend(ports_at(&sockets, ip).map(|port| SocketAddr::new(ip, port)));
+            }
+        }
+
+        let instead = real_server_addresses(owner, config.id, view);
+        Action::TryVip { vip: config.id, sockets, members, open, instead }
     }
 
     fn forget_failures(&mut self) {
@@ -190,37 +236,27 @@ fn is_on_network(node: NodeId, config: &VipConfig, view: &View) -> bool {
     !view.election.is_witness(node) || !VipPorts::new(config, view).addresses_of(node).is_empty()
 }
 
-/// Whether this node is among the first [`MAX_OBSERVERS`]. All nodes use the same order, by a hash of VIP and node.
+/// Whether this node is among the first [`MAX_OBSERVERS`].
 fn is_chosen(owner: NodeId, config: &VipConfig, view: &View) -> bool {
-    let order = |node: NodeId| {
+    observers(owner, config, view).contains(&view.me())
+}
+
+/// The VIP's observers. All nodes use the same order, by a hash of VIP and node.
+pub(super) fn observers(owner: NodeId, config: &VipConfig, view: &View) -> Vec<NodeId> {
+    let order = |node: &NodeId| {
         let mut hash = SipHasher13::new();
         hash.write_u64(config.id.0);
         hash.write(&node.0);
-        (hash.finish(), node)
+        (hash.finish(), *node)
     };
-    let mine = order(view.me());
     let peers = view.election.active_peers(view.now).map(|(node, _)| node);
-    let others = peers.filter(|node| *node != owner && is_on_network(*node, config, view));
-    others.filter(|node| order(*node) < mine).count() < MAX_OBSERVERS
-}
+    let mut nodes: Vec<NodeId> =
+        peers.filter(|node| *node != owner && is_on_network(*node, config, view)).collect();
 
-/// The action for one attempt.
-fn try_vip(owner: NodeId, proxy_port: &mut ProxyPort, config: &VipConfig, view: &View) -> Action {
-    let ports = VipPorts::new(config, view);
-    let mut sockets = ports.sockets_of(owner);
-    proxy_port.begin_attempt(&mut sockets, owner, &ports);
-
-    let mut members = Vec::new();
-    for (node, peer) in view.election.active_peers(view.now) {
-        let mut addresses = ports.addresses_of(node);
-        if addresses.is_empty() {
-            addresses.extend(peer.record().map(|record| record.addr.ip()));
-        }
-        members.extend(addresses.into_iter().map(|addr| (node, addr)));
-    }
-    let instead = real_server_addresses(owner, config.id, view);
-    let open = if proxy_port.is_unproven(owner, &ports) { Vec::new() } else { ports.expected_open(owner) };
-    Action::TryVip { vip: config.id, sockets, members, open, instead }
+    nodes.push(view.me());
+    nodes.sort_by_cached_key(order);
+    nodes.truncate(MAX_OBSERVERS);
+    nodes
 }
 
 /// The addresses at which the node serves the VIP's balanced connections. Empty: it serves none.

@@ -1,6 +1,8 @@
 //! Tests the ports of other nodes, and exchanges the results with all members.
 
 use crate::interface::reach::PortTarget;
+use crate::reach::ports::pace::Round;
+use crate::reach::ports::trial::{self, Proof};
 use crate::reach::ports::{self, PortTable, TRY_INTERVAL};
 use crate::time::Instant;
 use crate::vip::Vip;
@@ -56,13 +58,29 @@ impl Engine {
                 self.vips.mark_all();
             }
 
-            for (from, targets) in targets {
+            let round = self.node.ports.pace.begin_round(now);
+            for (from, mut targets) in targets {
+                for (position, target) in targets.iter_mut().enumerate() {
+                    if !self.must_connect(target, position, round) {
+                        target.ports.clear();
+                    }
+                }
                 self.outbox.push(Action::TestPorts { from, targets });
             }
             self.update_port_table(now);
         } else if self.vips.are_all_due() {
             self.update_port_table(now);
         }
+    }
+
+    /// T7. A witness's first target is also that of a member.
+    fn must_connect(&self, target: &PortTarget, position: usize, round: Round) -> bool {
+        let is_in_turn = match round {
+            Round::ToNone => false,
+            Round::ToFirst => position == 0 && !self.election.is_witness(self.me()),
+            Round::ToAll => true,
+        };
+        is_in_turn || self.node.ports.is_in_doubt(target)
     }
 
     /// Whether this node owns a VIP in a subnet on which its adverts do not depend.
@@ -89,7 +107,7 @@ impl Engine {
         other.is_some_and(|node| self.election.is_alive(node, now)) && self.view(now).other_voter_is_suspect()
     }
 
-    /// Makes the tests due soon, because the node has new addresses or ports. In a large cluster, few nodes test it.
+    /// Makes the tests due soon, because the node has new addresses or ports, or its health has changed. In a large cluster, few nodes test it.
     pub(crate) fn hurry_tests_of(&mut self, node: NodeId, now: Instant) {
         let is_target = |net: &IpNet| self.targets(*net, now).iter().any(|target| target.node == node);
         if !self.outbox.due.is_large_cluster() || self.node.ports.subnets.all().iter().any(is_target) {
@@ -131,17 +149,15 @@ impl Engine {
         if let Some(tests) = &mut tests {
             // A service that is down refuses connections. Once it is back, those results would blame a firewall.
             let is_down = |node| self.vips.iter().all(|vip| vip.fitness(&view).expects_no_open_port(node));
-            let refused = tests.extract_if(.., |test| test.access == Access::Refused && is_down(test.node));
-            for test in Vec::from_iter(refused) {
-                self.node.ports.note_expected_refusal(&test);
-            }
+            tests.retain(|test| test.access != Access::Refused || !is_down(test.node));
         }
         self.look_for_dead_ports(from, tests.as_deref(), now);
+        let before = self.node.ports.results(me);
         self.node.ports.note(me, from, tests, now);
 
         let waiting: Vec<_> = self.vips.switchovers().map(|(vip, _)| vip).collect();
         self.vips.mark(waiting);
-        self.vips.mark_unreachable(now);
+        self.reply_to_askers(now);
 
         let results = self.node.ports.results(me);
         let sent = &self.node.ports.sent.0.tests;
@@ -152,7 +168,23 @@ impl Engine {
             } else {
                 self.outbox.due.members_must_know();
             }
+        }
+        if results != before {
             self.update_port_table(now);
+        }
+    }
+
+    /// Tells each node that waits for a test what it has found so far.
+    fn reply_to_askers(&mut self, now: Instant) {
+        let ports = &mut self.node.ports;
+        for (node, since) in std::mem::take(&mut ports.askers) {
+            let proof = ports.proof(node, ports.table.of(node), since, now);
+            if proof != Proof::Pending {
+                self.outbox.send(node, Message::Tested { has_passed: proof == Proof::Passed });
+            }
+            if proof != Proof::Passed && trial::is_recent(since, now) {
+                ports.askers.insert(node, since);
+            }
         }
     }
 
@@ -192,6 +224,9 @@ impl Engine {
         let addresses = peers().filter_map(|(_, peer)| Some(peer.record()?.addr.ip())).collect();
         let table = PortTable::new(self.me(), &reports, |node| !self.election.is_witness(node), addresses);
 
+        if !table.doubted.is_subset(&self.node.ports.table.doubted) {
+            self.node.ports.hurry(now);
+        }
         let has_new_port = self.node.ports.used.update(self.vips.owners(), &table);
         if table != self.node.ports.table || has_new_port {
             self.node.ports.table = table;

@@ -1,8 +1,6 @@
 //! Decides from the evidence whether an owner serves clients.
 
-use crate::interface::reach::Traffic::{
-    self, ClientIgnored, ClientLost, ClientServed, HttpsServed, NodeIgnored,
-};
+use crate::interface::reach::Traffic::{self, ClientIgnored, ClientLost, ClientServed, NodeIgnored};
 use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::reach::Reach;
@@ -15,16 +13,12 @@ pub(super) struct Signs {
     pub is_missed: bool,
     /// The owner's own address does not answer.
     pub is_silent: bool,
-    /// No observer has connected to the proxy's port 80 on the VIP.
-    pub is_unproven: bool,
 }
 
 impl Signs {
     /// Whether one of these signs is missing from `other`.
     pub(crate) fn has_more_than(self, other: Signs) -> bool {
-        (self.is_missed && !other.is_missed)
-            || (self.is_silent && !other.is_silent)
-            || (self.is_unproven && !other.is_unproven)
+        (self.is_missed && !other.is_missed) || (self.is_silent && !other.is_silent)
     }
 }
 
@@ -38,7 +32,7 @@ pub(super) struct Evidence {
     pub seen: Option<Traffic>,
     /// The watch has just begun, so a client may still come.
     pub is_early: bool,
-    /// The owner's link or its proxy was recently so full that it delayed answers.
+    /// The owner's link or its service's queue was recently so full that it delayed answers.
     pub is_link_full: bool,
     /// The verdict so far.
     pub previous: Option<Serving>,
@@ -50,8 +44,8 @@ impl Evidence {
     /// `is_any_better`: whether tests or observers reach another node better. It is only called if it matters, because
     /// it takes long with many members.
     pub(crate) fn verdict(self, is_any_better: impl Fn() -> bool) -> Option<Serving> {
-        let Signs { is_missed, is_silent, .. } = self.signs;
-        let must_wait = self.is_early && !matches!(self.seen, Some(ClientServed | HttpsServed));
+        let Signs { is_missed, is_silent } = self.signs;
+        let must_wait = self.is_early && self.seen != Some(ClientServed);
         // A single observer may have a problem of its own, unless its connections arrive here.
         let is_confirmed = self.missed_by > 1 || self.seen == Some(NodeIgnored);
         let verdict = match self.seen {
@@ -60,7 +54,7 @@ impl Evidence {
             _ if must_wait => None,
             // If the link only fails to send, this host still answers clients, but its answers do not arrive.
             _ if is_missed && is_silent && is_any_better() => Some(No),
-            Some(ClientServed | HttpsServed) => Some(Yes),
+            Some(ClientServed) => Some(Yes),
             Some(ClientLost) => Some(No),
             Some(ClientIgnored) if is_missed || is_any_better() => Some(No),
             Some(ClientIgnored) => Some(Doubtful),
@@ -101,7 +95,7 @@ mod tests {
 
     /// The owner only watches because its own address refuses port tests.
     const CLOSED: Evidence = Evidence {
-        signs: Signs { is_missed: false, is_silent: false, is_unproven: false },
+        signs: Signs { is_missed: false, is_silent: false },
         missed_by: 0,
         seen: None,
         is_early: false,
@@ -166,11 +160,6 @@ mod tests {
     fn confirmed_miss_is_an_outage_if_another_node_is_better() {
         assert_eq!(verdicts(Evidence { missed_by: 2, ..MISSED }), [Some(Doubtful), Some(No)]);
         assert_eq!(verdicts(Evidence { seen: Some(NodeIgnored), ..MISSED }), [Some(Doubtful), Some(No)]);
-    }
-
-    #[test]
-    fn client_with_https_outweighs_the_observers() {
-        assert_eq!(verdicts(Evidence { seen: Some(HttpsServed), missed_by: 2, ..MISSED }), [Some(Yes); 2]);
     }
 
     #[test]

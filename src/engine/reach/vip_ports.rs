@@ -4,6 +4,8 @@
 //! than an owner that serves clients. Without such an owner, it must be as good as the best node.
 
 use crate::interface::VipConfig;
+use crate::interface::reach::PortConfig;
+use crate::reach::ports::trial::Proof;
 use crate::reach::ports::{Port, PortTable};
 use crate::text::reason::Blockage;
 use crate::time::Instant;
@@ -12,9 +14,6 @@ use haclusterd_proto::NodeId;
 use haclusterd_proto::reach::Access;
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
-
-/// See [`Input::Proxied`](crate::Input::Proxied).
-const PROXY_PORT: u16 = 80;
 
 /// The results of the port tests in one VIP's subnets.
 pub(crate) struct VipPorts<'a> {
@@ -37,27 +36,11 @@ impl<'a> VipPorts<'a> {
         self.table.of(node).iter().filter(|port| self.matters(port))
     }
 
-    /// Whether [`PROXY_PORT`] is only tested because a process with `is_proxy` listens there.
-    pub(crate) fn is_proxied(&self) -> bool {
-        self.view.node.host.proxied.get(&self.config.id) == Some(&true)
-    }
-
-    /// Whether that port is all that the tests know of the service.
-    pub(crate) fn has_only_proxy_port(&self) -> bool {
-        let mut own = self.view.node.host.sockets.iter().map(SocketAddr::port);
-        self.is_proxied() && (self.config.ignores_nginx || own.all(|port| port == PROXY_PORT))
-    }
-
-    /// Whether any port belongs to the VIP's service.
-    pub(crate) fn has_service(&self) -> bool {
-        !self.config.ignores_nginx || self.is_proxied()
-    }
-
+    /// T5: only binding ports are tested. While the VIP has none, those count that could become its ports.
     fn is_of_service(&self, port: u16) -> bool {
-        match self.view.node.host.proxied.get(&self.config.id) {
-            Some(is_tested) if port == PROXY_PORT => *is_tested && self.is_proxy_port_in_use(),
-            _ => !self.config.ignores_nginx,
-        }
+        let PortConfig { candidates, are_binding, .. } = &self.config.ports;
+        let needed = &self.view.node.listening.of(self.config.id).state().needed;
+        *are_binding && (if needed.is_empty() { candidates } else { needed }).contains(&port)
     }
 
     /// Those of a node's sockets that belong to the VIP's service.
@@ -68,11 +51,6 @@ impl<'a> VipPorts<'a> {
     /// The same for the sockets in another node's record.
     pub(crate) fn sockets_of(&self, node: NodeId) -> Vec<SocketAddr> {
         self.view.of(node).record().map(|record| self.of_service(&record.sockets)).unwrap_or_default()
-    }
-
-    /// Whether [`PROXY_PORT`] is open on any node. If not, the site may only serve HTTPS.
-    pub(crate) fn is_proxy_port_in_use(&self) -> bool {
-        self.config.ips.iter().any(|ip| self.table.is_open_somewhere(SocketAddr::new(*ip, PROXY_PORT)))
     }
 
     fn matters(&self, port: &Port) -> bool {
@@ -120,14 +98,33 @@ impl<'a> VipPorts<'a> {
         self.sockets_in(self.of(node).filter(is_worse).map(|port| (port.net, port.port)))
     }
 
-    /// The VIP's sockets that should be open on its owner, because their ports are open on some node.
-    pub(crate) fn expected_open(&self, owner: NodeId) -> Vec<SocketAddr> {
-        let mut open =
-            self.sockets_in(self.table.accepted().filter(|(net, port)| !self.is_unused(*net, *port)));
-        // A service that only listens on the VIP accepts no port test, but a firewall still makes a difference.
-        let worse = self.worse_sockets(owner).into_iter();
-        open.extend(worse.filter(|socket| self.table.is_open_somewhere(*socket)));
-        open
+    /// The VIP's sockets that a firewall closes on its owner's own address, but not on another node's.
+    pub(crate) fn only_open_elsewhere(&self, owner: NodeId) -> Vec<SocketAddr> {
+        let mut sockets = self.worse_sockets(owner);
+        sockets.retain(|socket| self.table.is_open_somewhere(*socket));
+        sockets
+    }
+
+    /// Whether any node accepts one of the VIP's ports at its own address. If not, the firewalls may only admit clients.
+    pub(crate) fn is_any_accepted(&self) -> bool {
+        let mut accepted = self.table.accepted().filter(|(net, port)| *port > 0 && self.is_in(net));
+        accepted.any(|(net, port)| self.is_of_service(port) && !self.is_unused(net, port))
+    }
+
+    /// Whether the node has passed a test since then.
+    pub(crate) fn proof(&self, node: NodeId, since: Instant) -> Proof {
+        self.view.node.ports.proof(node, self.of(node), since, self.view.now)
+    }
+
+    /// Whether the node has passed the test for an operator's command.
+    pub(crate) fn proof_for_command(&self, node: NodeId) -> Proof {
+        let trial = &self.view.node.ports.trial;
+        if node == self.view.me() { trial.own_proof(self.view.now) } else { self.proof(node, trial.since) }
+    }
+
+    /// The ports to which other nodes cannot connect at the node's own address.
+    pub(crate) fn filtered(&self, node: NodeId) -> impl Iterator<Item = u16> {
+        self.of(node).filter(|port| port.port > 0 && !port.access.is_open()).map(|port| port.port)
     }
 
     /// The node's own addresses in the VIP's subnets.
@@ -150,25 +147,13 @@ impl<'a> VipPorts<'a> {
         self.table.of(node).iter().any(|port| !port.access.is_open() && self.matters(port))
     }
 
-    /// Whether this node has tests, and they pass. `with_proxy_port`: [`PROXY_PORT`] counts even if no node has it open now.
-    pub(crate) fn are_own_open(&self, with_proxy_port: bool) -> bool {
-        let counts = |port: &&Port| {
-            self.matters(port) || (with_proxy_port && port.port == PROXY_PORT && self.is_in(&port.net))
-        };
-        let own: Vec<&Port> = self.table.of(self.view.me()).iter().filter(counts).collect();
+    /// Whether this node has tests, and they pass.
+    pub(crate) fn are_own_open(&self) -> bool {
+        let own: Vec<&Port> = self.of(self.view.me()).collect();
 
         let is_any_open = own.iter().any(|port| port.port > 0 && port.access.is_open());
         let passes = |port: &&Port| port.access.is_open() || (is_any_open && self.is_closed_on_purpose(port));
         !own.is_empty() && own.iter().all(passes)
-    }
-
-    /// Whether the node's service has not accepted the last test, although that of this node accepts tests.
-    pub(crate) fn has_stopped_accepting(&self, node: NodeId) -> bool {
-        let accepts_here =
-            self.of(self.view.me()).any(|port| port.port > 0 && port.access == Access::Accepted);
-        let mut theirs = self.view.node.ports.accepting(node).map(|socket| socket.port());
-
-        accepts_here && !theirs.any(|port| port > 0 && self.is_of_service(port))
     }
 
     /// Whether the firewalls of the other nodes drop this own port too.

@@ -6,6 +6,7 @@ use crate::vip::Vips;
 use crate::voting::majority::Majority;
 use crate::vrrp::routers::VirtualRouters;
 use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::ports::{self, Grade};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -46,6 +47,7 @@ impl<'a> Warnings<'a> {
         warnings.extend(self.path_warnings());
         warnings.extend(self.one_way_warning());
         warnings.extend(self.port_warnings());
+        warnings.extend(self.listener_warnings());
         warnings.extend(self.vips.iter().flat_map(|vip| vip.warnings(view)));
         warnings.extend(self.routers.iter().filter_map(|router| router.conflict(now)));
         for router in self.routers.iter().filter(|router| self.vips.get(router.id()).is_none()) {
@@ -121,7 +123,7 @@ impl<'a> Warnings<'a> {
         )
     }
 
-    /// A warning for each closed port of a healthy node, for all VIPs together. A node reports its links itself.
+    /// A warning for each closed port of a healthy node, for all VIPs together. A node reports its links, and that it was unreachable, itself.
     fn port_warnings(&self) -> Vec<Problem> {
         let view = self.view;
         let election = self.view.election;
@@ -129,7 +131,9 @@ impl<'a> Warnings<'a> {
         let mut all: BTreeMap<(String, Blockage), Vec<&str>> = BTreeMap::new();
         for node in nodes {
             for vip in self.vips.iter() {
-                let blockage = vip.fitness(view).blockage(node).filter(|why| *why != Blockage::Link);
+                let blockage = vip.fitness(view).blockage(node);
+                let blockage =
+                    blockage.filter(|why| !matches!(why, Blockage::Link | Blockage::WasUnreachable));
                 if let Some(why) = blockage.filter(|_| {
                     vip.fitness(view).standing(node).failure.is_none() && vip.fitness(view).allows(node)
                 }) {
@@ -139,8 +143,7 @@ impl<'a> Warnings<'a> {
         }
 
         let warning = |((node, why), vips): ((String, Blockage), Vec<&str>)| {
-            let more = if vips.len() > 1 { format!(" and {} more", vips.len() - 1) } else { String::new() };
-            let (node, vips) = (&node, &format!("{}{more}", vips[0]));
+            let (node, vips) = (&node, &first_and_more(&vips));
             match why {
                 Blockage::Path(_) => ProblemKind::Unreached { node, vips, why: &why.to_string() }.into(),
                 _ => ProblemKind::Blocked { node, vips, why: &why.to_string() }.into(),
@@ -148,6 +151,31 @@ impl<'a> Warnings<'a> {
         };
 
         all.into_iter().map(warning).collect()
+    }
+
+    /// S3: a warning for the ports on which this node does not listen, unless a failed check or the verdict has the cause.
+    fn listener_warnings(&self) -> Vec<Problem> {
+        let view = self.view;
+        let mut all: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();
+
+        for vip in self.vips.iter().filter(|vip| vip.fitness(view).allows(view.me())) {
+            let is_urgent = match view.own().grade(vip.id()) {
+                Grade::Lacking => vip.is_owned_here(),
+                Grade::Dead if !vip.is_owned_here() && vip.checks(view).has_only_closed_ports() => true,
+                Grade::Dead | Grade::Fine => continue,
+            };
+            all.entry((is_urgent, ports::in_words(view.own().lacks(vip.id())))).or_default().push(vip.name());
+        }
+
+        let mut warnings = Vec::new();
+        for ((is_urgent, ports), vips) in &all {
+            let (node, vips) = (&view.node.config.record.name, &first_and_more(vips));
+            warnings.push(match is_urgent {
+                true => ProblemKind::PortsClosed { node, vips, ports }.into(),
+                false => ProblemKind::PortsLacking { node, vips, ports }.into(),
+            });
+        }
+        warnings
     }
 
     /// Why the member has other VIPs or timers than this node.
@@ -180,5 +208,13 @@ impl<'a> Warnings<'a> {
             .iter()
             .map(|([node, other], voter)| ProblemKind::Relayed { node, other, voter }.into())
             .collect()
+    }
+}
+
+/// The first name, and the number of others.
+fn first_and_more(names: &[&str]) -> String {
+    match names {
+        [first, _, ..] => format!("{first} and {} more", names.len() - 1),
+        _ => names.concat(),
     }
 }

@@ -5,7 +5,7 @@
 #![allow(missing_docs, reason = "each variant has its text")]
 
 use haclusterd_proto::control::Degree;
-use haclusterd_proto::{MacAddr, Priority};
+use haclusterd_proto::{MacAddr, Priority, ports};
 use std::net::{IpAddr, SocketAddr};
 use thiserror::Error as Text;
 
@@ -70,7 +70,9 @@ pub(crate) enum Ineligible {
     #[error("{0}")]
     Reported(String),
     #[error("it was unreachable here, and may still be")]
-    StoodIn,
+    WasUnreachable,
+    #[error("nothing listens on {}", ports::in_words(.0.iter().copied()))]
+    ClosedPorts(Vec<u16>),
 }
 
 /// Why a node could not serve all clients of a VIP, although its checks may pass.
@@ -82,6 +84,10 @@ pub(crate) enum Blockage {
     Port(SocketAddr),
     #[error("this node gets no answer from {0}; repair the network between them")]
     Path(IpAddr),
+    #[error(
+        "clients did not reach the VIP there in the last 10 minutes; repair its firewall, and run `haclusterd clear-failures` there"
+    )]
+    WasUnreachable,
     #[error("an interface of the VIP is down there")]
     Link,
 }
@@ -192,6 +198,8 @@ pub(crate) enum OwnerReason {
     RivalRefused(u8, String),
     #[error("priority {0}; {1} is held down after repeated failures")]
     RivalHeldDown(u8, String),
+    #[error("priority {0}; {1} lacks one of its ports")]
+    RivalLacksPort(u8, String),
     #[error("priority {0}; {1} has priority {2}, but cannot take it over now")]
     RivalNotReady(u8, String, u8),
     #[error("too few voters are in contact with this node")]

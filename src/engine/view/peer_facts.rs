@@ -7,6 +7,7 @@
 //! | findings | how badly checks fail | for three adverts to all members |
 //! | reach | port tests, links | for three rounds of tests |
 //! | readiness | harmless failures, gateway, virtual routers | as long, but time only passes while adverts arrive |
+//! | ports | its listeners, and what they mean | until the next one, and only while it is alive for its rank |
 //!
 //! Leases do not depend on this file. They read the adverts themselves.
 
@@ -23,9 +24,10 @@ use haclusterd_proto::cluster::Bid;
 use haclusterd_proto::control::{Degree, Health, MemberState};
 use haclusterd_proto::findings::{Finding, Findings, Standing};
 use haclusterd_proto::member::{CheckState, MemberRecord};
+use haclusterd_proto::ports::{Grade, PortState};
 use haclusterd_proto::reach::{Access, PortTest, Reach};
 use haclusterd_proto::readiness::{Readiness, RouterRank};
-use haclusterd_proto::{NodeId, VipId};
+use haclusterd_proto::{Level, NodeId, VipId};
 use ipnet::IpNet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -216,6 +218,11 @@ impl<'a> PeerFacts<'a> {
         self.peer?.record()
     }
 
+    /// Whether it reads the messages of this level, as far as this node knows.
+    pub(crate) fn has_level(self, level: Level) -> bool {
+        self.peer.is_none_or(|peer| peer.has_level(level))
+    }
+
     pub(crate) fn is_in_standby(self) -> bool {
         match self.record() {
             Some(record) => record.standby,
@@ -299,6 +306,14 @@ impl<'a> PeerFacts<'a> {
 
     /// How well it can serve this VIP. `trust` only concerns this node's checks.
     pub(crate) fn standing_for(self, vip: &VipConfig, trust: Trust) -> Standing {
+        let standing = self.standing_by_checks(vip, trust);
+        if self.grade(vip.id) == Grade::Dead {
+            return Standing { failure: Some(Degree::Down), is_last_resort: true, ..standing };
+        }
+        standing
+    }
+
+    fn standing_by_checks(self, vip: &VipConfig, trust: Trust) -> Standing {
         if self.is_me() {
             let node = self.view.node;
             let priority = node.health.priority(node.config.base(), vip.tracks(), trust);
@@ -413,11 +428,12 @@ impl<'a> PeerFacts<'a> {
     pub(crate) fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
         let View { node, now, .. } = *self.view;
         if self.is_me() {
-            return node.health.checks.shows_answers(vip, tracks, node.trust(now));
+            return node.shows_answers(vip, tracks, now);
         }
 
         // Voters relay no readiness, so that of a relayed node may be old.
         self.is_alive()
+            && self.grade(vip) != Grade::Dead
             && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
     }
 
@@ -452,6 +468,31 @@ impl<'a> PeerFacts<'a> {
     pub(crate) fn findings(self) -> Option<(&'a Findings, Instant)> {
         let (findings, at) = self.peer?.findings()?;
         (self.view.now.since(at) < self.lifetime(Duration::ZERO)).then_some((findings, at))
+    }
+
+    // Ports.
+
+    /// What it has last said about its ports of the VIP, however long ago. `None`: nothing.
+    pub(crate) fn last_ports(self, vip: VipId) -> Option<&'a PortState> {
+        if self.is_me() {
+            return Some(self.view.node.listening.of(vip).state());
+        }
+        Some(self.peer?.ports()?.of(vip))
+    }
+
+    /// Like [`PeerFacts::last_ports`], but only while its messages arrive.
+    pub(crate) fn ports(self, vip: VipId) -> Option<&'a PortState> {
+        if self.is_alive() { self.last_ports(vip) } else { None }
+    }
+
+    /// T3: what its closed ports mean for the VIP.
+    pub(crate) fn grade(self, vip: VipId) -> Grade {
+        self.ports(vip).map(|state| state.grade).unwrap_or_default()
+    }
+
+    /// The closed ports that count against it.
+    pub(crate) fn lacks(self, vip: VipId) -> impl Iterator<Item = u16> {
+        self.ports(vip).into_iter().filter(|state| state.grade != Grade::Fine).flat_map(PortState::closed)
     }
 
     // Network.

@@ -75,14 +75,16 @@ impl Conflicts {
     }
 
     /// Probes the VIP if that is due.
-    pub(super) fn probe(&mut self, vip: VipId, need: Need, view: &View, outbox: &mut Outbox) {
+    /// Returns true if it has sent a probe that repeats an unanswered one.
+    pub(super) fn probe(&mut self, vip: VipId, need: Need, view: &View, outbox: &mut Outbox) -> bool {
+        let is_repetition = self.prober.awaits_answer();
         let is_owed = self.suspects.take_probe(view.now);
         if !self.prober.probe(need, view.now) {
             // With a greater need, another probe follows soon anyway.
             if is_owed && need == Need::Watch {
                 outbox.push(Action::Probe(vip));
             }
-            return;
+            return false;
         }
 
         self.has_asked_all = !self.only_suspect_answers(need, view);
@@ -93,6 +95,15 @@ impl Conflicts {
             }
         } else {
             outbox.push(Action::Probe(vip));
+        }
+        is_repetition
+    }
+
+    /// P5: notes that a host has accepted a test of the VIP's ports. `mac`: that of the other voter, if it is known.
+    pub(super) fn port_accepted(&mut self, mac: Option<MacAddr>, now: Instant) {
+        match mac {
+            Some(mac) => self.prober.heard(mac, now),
+            None => self.prober.follow_scout(false),
         }
     }
 

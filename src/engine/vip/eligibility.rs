@@ -102,7 +102,7 @@ impl Vip {
         self.exclusion(view)
             .or_else(stranger)
             .or_else(|| self.local.fault(view.now))
-            .or_else(|| self.reachability.left_dead_port(view.now))
+            .or_else(|| self.reachability.why_paused(view.now))
     }
 
     /// Why this node must not own the VIP, by its configuration, interfaces and checks. `None`: it may.
@@ -120,7 +120,7 @@ impl Vip {
             }
             None => self.switchover(view).is_last_hope(),
         };
-        (!may_own_anyway).then(|| health.why_unhealthy(self.config.tracks()))
+        (!may_own_anyway).then(|| self.checks(view).why_unhealthy())
     }
 
     /// The priority for the VIP in this node's adverts. `None`: this node is not a candidate.
@@ -130,11 +130,8 @@ impl Vip {
         }
         let priority = self.tenure.advertised(self.checks(view).candidate_priority()?, self.config.preempt);
         // Port tests can be missing on other nodes. The lowest priority keeps those from handing the VIP over to a blocked node.
-        Some(if self.link_down().is_some() || self.fitness(view).blockage(view.me()).is_some() {
-            Priority(1)
-        } else {
-            priority
-        })
+        let is_blocked = self.link_down().is_some() || self.fitness(view).blockage(view.me()).is_some();
+        Some(if is_blocked || self.checks(view).has_no_port() { Priority(1) } else { priority })
     }
 
     // The ranking.
@@ -154,20 +151,21 @@ impl Vip {
         }
     }
 
-    /// False if this node would only lose the VIP again, because of its kernel or its switch port.
+    /// False if this node would only lose the VIP again, because of its kernel, its switch port or its ports.
     fn accepts_handover(&self, view: &View) -> bool {
-        let is_cut_off = self.held_term().is_none()
-            && !self.is_routed()
-            && view.node.ports.dead.near(&self.config.ips).is_some();
-        (self.local.accepts_handover(view.now) || self.takes_back(view)) && !is_cut_off
-    }
+        if !self.local.accepts_handover(view.now) {
+            return false;
+        }
+        if self.held_term().is_some() {
+            return true;
+        }
 
-    /// G10: whether this node wants the VIP although it has given it away as unreachable.
-    pub(super) fn takes_back(&self, view: &View) -> bool {
-        self.held_term().is_none()
-            && self.local.was_unreachable(view.now)
-            && !self.reachability.stand_in().has_given_up()
-            && self.fitness(view).is_only_server()
+        let is_cut_off = !self.is_routed() && view.node.ports.dead.near(&self.config.ips).is_some();
+        // The adverts show failed checks, but the owner may have missed the message about closed ports.
+        let is_closed = self.checks(view).has_only_closed_ports();
+        let is_blocked =
+            self.reachability.was_unreachable(view.now) && !self.fitness(view).may_replace_dead_owner();
+        !is_cut_off && !is_closed && !is_blocked
     }
 
     /// Ranks the present facts. Decisions use this, because the facts change during a step.
@@ -259,9 +257,6 @@ impl Vip {
         if let Some(why) = self.dead_port(view).or_else(|| self.unreachable_handover_reason(view)) {
             return Some(Handover::Ineligible(why));
         }
-        if self.must_give_back(view) {
-            return Some(Handover::Ineligible(Ineligible::StoodIn));
-        }
         let (better, _) = self.better_candidate?;
         (view.now >= self.preemption_at(view)?).then(|| self.switchover(view).reason(better))
     }
@@ -280,16 +275,6 @@ impl Vip {
             return None;
         }
         if self.switchover(view).has_reachable_host() { self.reachability.unreachable(view) } else { None }
-    }
-
-    /// G10: whether this node has only stood in for a dead service, and another one would serve now, or at least be reachable.
-    pub(super) fn must_give_back(&self, view: &View) -> bool {
-        // The host with the dead service may have others, which no check watches.
-        if self.reachability.stands_in_vain(view.now) {
-            return self.switchover(view).has_ready_host();
-        }
-
-        self.reachability.stand_in().is_active(view.now) && self.switchover(view).has_answering_host()
     }
 
     /// When the better candidate gets the VIP from this node. `None`: there is none, or it has not been reached yet.

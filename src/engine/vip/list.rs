@@ -153,7 +153,7 @@ impl Vips {
             return health.problem_of_checks(None);
         }
         let unusable = || self.iter().find_map(|vip| vip.interface().err());
-        let broken = || self.iter().find_map(|vip| vip.local.last_failure());
+        let broken = || self.iter().find_map(|vip| vip.last_failure(view));
         health.problem(None).or_else(unusable).or_else(broken)
     }
 
@@ -194,11 +194,6 @@ impl Vips {
         for id in ids {
             self.change(id);
         }
-    }
-
-    /// G10: makes the VIPs due that this node may take back, because they read the last port tests.
-    pub(crate) fn mark_unreachable(&mut self, now: Instant) {
-        self.mark_if(|vip| vip.local.was_unreachable(now));
     }
 
     /// Makes all VIPs due, because something that they all read has changed.

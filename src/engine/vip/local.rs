@@ -31,7 +31,7 @@ pub(crate) struct Local {
     broken: Option<Broken>,
 }
 
-/// This node could not serve a VIP: its kernel refused the addresses, or other nodes could not reach the VIP here.
+/// This node could not serve a VIP, because its kernel refused the addresses.
 #[derive(Clone, Serialize)]
 struct Broken {
     #[serde(skip)] // in the model, only the kernel causes failures
@@ -82,12 +82,10 @@ impl Local {
     ) -> bool {
         let is_new = self.addresses.installed(result.is_ok(), interval, now);
         match result.map_err(Ineligible::Reported) {
-            Ok(()) if is_new => self.forget_failures(),
-            // A renewal can end just after this node has given the VIP away as unreachable.
-            Ok(()) => self.forget_refusal(),
+            Ok(()) => self.forget_failures(),
             Err(reason) => {
                 if !self.addresses.is_held() {
-                    self.note_failure(reason.clone(), Duration::ZERO, now);
+                    self.note_failure(reason.clone(), now);
                 }
                 outbox.warn_once(VipNotice::Problem(reason).of(&self.name), now);
             }
@@ -110,21 +108,15 @@ impl Local {
         }
     }
 
-    /// `min_return_delay`: another owner does not return the VIP to this node before this time has passed.
-    pub(super) fn note_failure(&mut self, reason: Ineligible, min_return_delay: Duration, now: Instant) {
+    fn note_failure(&mut self, reason: Ineligible, now: Instant) {
         let failures = self.broken.as_ref().map_or(0, |broken| broken.failures) + 1;
         let doubled = RETURN_DELAY * 2u32.saturating_pow(failures.min(10) - 1);
-        let ready_at = now + doubled.min(MAX_RETURN_DELAY).max(min_return_delay);
+        let ready_at = now + doubled.min(MAX_RETURN_DELAY);
         self.broken = Some(Broken { reason, failures, retry_at: now + INSTALL_RETRY_INTERVAL, ready_at });
     }
 
-    pub(super) fn forget_failures(&mut self) {
+    pub(crate) fn forget_failures(&mut self) {
         self.broken = None;
-    }
-
-    /// K1: forgets that the kernel has refused the addresses, but not that clients could not reach them.
-    pub(crate) fn forget_refusal(&mut self) {
-        self.broken.take_if(|broken| matches!(broken.reason, Ineligible::Reported(_)));
     }
 
     /// `None`: there was none since the last success.
@@ -145,19 +137,6 @@ impl Local {
     /// K1, K3: whether another owner may hand the VIP over to this node.
     pub(super) fn accepts_handover(&self, now: Instant) -> bool {
         !self.addresses.is_stuck() && self.broken.as_ref().is_none_or(|broken| now >= broken.ready_at)
-    }
-
-    /// When another owner may return the VIP to this node. `None`: it has not failed.
-    pub(super) fn ready_at(&self) -> Option<Instant> {
-        self.broken.as_ref().map(|broken| broken.ready_at)
-    }
-
-    /// Whether this node refuses a handover only because clients did not reach the VIP here.
-    pub(super) fn was_unreachable(&self, now: Instant) -> bool {
-        let Some(broken) = &self.broken else { return false };
-        now < broken.ready_at
-            && !matches!(broken.reason, Ineligible::Reported(_))
-            && !self.addresses.is_stuck()
     }
 
     /// When the addresses are due, or the last failure loses an effect. A virtual router schedules its addresses itself.
@@ -254,6 +233,7 @@ impl Vip {
             self.local.addresses.announce_again(view.now);
         }
         self.local.forget_failures();
+        self.reachability.unblock();
         // The first advert with a new VIP has just told the members that this node is no candidate.
         if self.advertised_priority(view).is_some() {
             outbox.due.members_must_know();

@@ -205,6 +205,11 @@ impl Vip {
         self.candidacy.held_term()
     }
 
+    /// Its owner as of its last step.
+    pub(crate) fn owner_node(&self) -> Option<NodeId> {
+        self.ownership.node()
+    }
+
     /// Whether this node owns the VIP and does not hand it over.
     pub(crate) fn is_owned_here(&self) -> bool {
         matches!(self.candidacy.phase(), Phase::Owner { .. })
@@ -234,7 +239,12 @@ impl Vip {
             .health
             .problem(self.config.tracks())
             .or_else(|| self.interface().err())
-            .or_else(|| self.local.last_failure())
+            .or_else(|| self.last_failure(view))
+    }
+
+    /// Why this node could not serve the VIP lately: its kernel has refused the addresses, or clients have not reached them.
+    fn last_failure(&self, view: &View) -> Option<Ineligible> {
+        self.local.last_failure().or_else(|| self.reachability.why_blocked(view.now))
     }
 
     pub(crate) fn config(&self) -> &VipConfig {

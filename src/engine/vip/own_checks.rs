@@ -1,4 +1,4 @@
-//! What this node's checks mean for one VIP.
+//! What this node's checks and closed ports mean for one VIP.
 
 use crate::interface::VipConfig;
 use crate::node::Node;
@@ -12,6 +12,8 @@ use haclusterd_proto::Priority;
 pub(crate) struct OwnChecks<'a> {
     config: &'a VipConfig,
     node: &'a Node,
+    /// This node is one of two voters, and no adverts of the other one arrive.
+    is_out_of_contact: bool,
     trust: Trust,
 }
 
@@ -20,7 +22,9 @@ impl<'a> OwnChecks<'a> {
     pub(crate) fn new(config: &'a VipConfig, is_held: bool, view: &View<'a>) -> OwnChecks<'a> {
         // G4: a check without a result can keep a present owner, but never make a new one.
         let trust = if is_held { view.node.trust(view.now) } else { Trust::Nothing };
-        OwnChecks { config, node: view.node, trust }
+        let is_out_of_contact =
+            view.election.voters.other().is_some_and(|other| !view.of(other).is_present());
+        OwnChecks { config, node: view.node, is_out_of_contact, trust }
     }
 
     /// This node's priority for the VIP, before its checks change it.
@@ -30,6 +34,9 @@ impl<'a> OwnChecks<'a> {
 
     /// This node's priority after the checks. `None`: it must not own the VIP, unless no other node is better.
     pub(crate) fn priority(self) -> Option<Priority> {
+        if self.has_no_port() {
+            return None;
+        }
         self.node.health.priority(self.base(), self.config.tracks(), self.trust)
     }
 
@@ -48,18 +55,48 @@ impl<'a> OwnChecks<'a> {
     /// Whether `all_failed = "release"` forbids this node the VIP, even if no other node is better. A failed log disk
     /// alone does not, because nginx still answers.
     pub(crate) fn must_release(self) -> bool {
-        self.node.config.release_if_all_failed
+        let config = &self.node.config;
+        if self.has_no_port() {
+            // P12: the other voter may be healthy, but only takes a VIP for which no host answers.
+            return config.release_if_all_failed || (self.is_out_of_contact && !config.has_takeover_program);
+        }
+        config.release_if_all_failed
             && !self.node.health.checks.only_lacks_logs(self.config.tracks(), self.trust)
     }
 
-    /// Whether one of the checks has failed, also if that only lowers the priority.
+    /// Whether one of the checks has failed, also if that only lowers the priority, or all ports are closed.
     pub(crate) fn has_failed(self) -> bool {
+        self.has_no_port() || self.has_failed_check()
+    }
+
+    fn has_failed_check(self) -> bool {
         self.node.health.checks.failure(self.config.tracks()).is_some()
     }
 
-    /// Whether the service stops gracefully, and so finishes its connections.
+    /// T3: whether this node is dead because all the VIP's ports are closed.
+    pub(crate) fn has_no_port(self) -> bool {
+        self.node.listening.of(self.config.id).is_dead()
+    }
+
+    /// The same while all checks pass.
+    pub(crate) fn has_only_closed_ports(self) -> bool {
+        self.has_no_port() && !self.has_failed_check()
+    }
+
+    /// Why this node is unhealthy, if it is.
+    pub(crate) fn why_unhealthy(self) -> Ineligible {
+        let health = &self.node.health;
+        if self.has_no_port() && health.priority(self.base(), self.config.tracks(), self.trust).is_some() {
+            return Ineligible::ClosedPorts(
+                self.node.listening.of(self.config.id).state().closed().collect(),
+            );
+        }
+        health.why_unhealthy(self.config.tracks())
+    }
+
+    /// Whether the service stops gracefully, and so finishes its connections. So may one that has only closed its ports.
     pub(crate) fn is_closing(self) -> bool {
-        self.node.health.checks.is_closing(self.config.tracks())
+        self.has_only_closed_ports() || self.node.health.checks.is_closing(self.config.tracks())
     }
 
     /// Which checks count as passed while they have no result.

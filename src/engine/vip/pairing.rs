@@ -4,6 +4,8 @@ use super::Vip;
 use super::address_probe::Need;
 use super::ranking;
 use crate::election::peers::Peer;
+use crate::interface::Action;
+use crate::outbox::Outbox;
 use crate::pair::{
     self, Claim, Conditions, Contest, Decision, Evidence, Footing, Interest, Lookout, Network, Probes,
     Segment, Tenure,
@@ -110,6 +112,35 @@ impl Vip {
         }
         let is_settled = self.free_since.is_some() && prober.is_silent(view.now);
         (!is_settled).then_some(Need::Track { since })
+    }
+
+    /// P5: tests the VIP's ports beside a repeated probe. Port security drops probes, because they come from no address. A switch's
+    /// cache would answer an ordinary ARP request for a dead owner, but it accepts no connection.
+    pub(super) fn probe_ports(&self, view: &View, outbox: &mut Outbox) {
+        let ports = &view.node.listening.of(self.id()).state().needed;
+        if !ports.is_empty() && self.may_probe_ports(view) {
+            outbox.push(Action::ProbePorts(self.id(), ports.clone()));
+        }
+    }
+
+    /// Handles [`Input::PortAccepted`](crate::Input::PortAccepted).
+    pub(crate) fn port_accepted(&mut self, view: &View) {
+        // This node may have got the address in the meantime.
+        if self.may_probe_ports(view) {
+            let record = view.election.voters.other().and_then(|other| view.of(other).record());
+            self.conflicts.port_accepted(record.and_then(|record| record.macs.first().copied()), view.now);
+        }
+    }
+
+    /// Whether this node is a backup without contact, whose connections to the VIP can only reach its owner.
+    fn may_probe_ports(&self, view: &View) -> bool {
+        let could_reach_itself = !self.local.addresses.is_absent()
+            || self.leftovers.is_finishing()
+            || self.conflicts.unmanaged().is_some()
+            || self.config.has_service
+            || view.node.host.is_real_server(self.id());
+        let is_backup = self.held_term().is_none() && !self.has_router() && view.other_voter_is_suspect();
+        is_backup && !self.is_routed() && !could_reach_itself
     }
 
     /// Why this node does not take over the VIP although no adverts arrive from the other node. `None`: nothing

@@ -29,7 +29,7 @@ impl Vip {
         std::mem::replace(&mut self.router, link) != link
     }
 
-    pub(super) fn has_router(&self) -> bool {
+    pub(crate) fn has_router(&self) -> bool {
         self.router.is_some()
     }
 

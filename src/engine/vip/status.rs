@@ -8,7 +8,8 @@ use crate::time::ms;
 use crate::view::View;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cloud::CloudStatus;
-use haclusterd_proto::control::{self, Degree, Mode, VipState};
+use haclusterd_proto::control::{self, ClosedPort, Degree, Mode, VipState};
+use haclusterd_proto::ports::{self, Grade};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::ranking::{Rank, Service};
 use haclusterd_proto::reach::Serving;
@@ -103,7 +104,35 @@ impl Vip {
             unowned_ms: owner.is_none().then(|| ms(now.since(self.ownership.since()))),
             blocked: names_where(view, |node| fitness.blockage(node).is_some() && fitness.allows(node)),
             unverified: names_where(view, |node| Some(node) != owner && fitness.is_unverified(node)),
+            ports: self.binding_ports(view),
+            closed_ports: self.closed_ports(view),
         }
+    }
+
+    fn binding_ports(&self, view: &View) -> Vec<u16> {
+        let listening = &view.node.listening;
+        if !self.config.ports.are_binding || !listening.is_in_force || self.has_router() {
+            return Vec::new();
+        }
+        listening.of(self.id()).state().needed.iter().copied().collect()
+    }
+
+    /// The binding ports that are closed on the nodes that may own the VIP.
+    fn closed_ports(&self, view: &View) -> Vec<ClosedPort> {
+        let (fitness, ports) = (self.fitness(view), self.binding_ports(view));
+        let mut closed = Vec::new();
+
+        for peer in view.active().filter(|peer| fitness.allows(peer.node())) {
+            let Some(state) = peer.ports(self.id()) else { continue };
+            for &port in &ports {
+                let listens = state.open.contains(&port);
+                if !listens || fitness.ports().filtered(peer.node()).any(|filtered| filtered == port) {
+                    closed.push(ClosedPort { node: view.name_of(peer.node()), port, is_filtered: listens });
+                }
+            }
+        }
+        closed.sort_by(|a, b| a.node.cmp(&b.node));
+        closed
     }
 
     /// G11: nodes rank as if their gateway answered, but clients behind it are not served.
@@ -130,6 +159,14 @@ impl Vip {
         let mut notes: Vec<String> = self.conflicts.overruled.notes(self.name(), view.now).collect();
         if let Some(owner) = self.ownership.node() {
             notes.extend(VipPorts::new(&self.config, view).notes(owner));
+        }
+
+        // S3: that only becomes a problem if it lasts.
+        for peer in view.active().filter(|peer| peer.grade(self.id()) == Grade::Lacking) {
+            if Some(peer.node()) != self.ownership.node() && self.fitness(view).allows(peer.node()) {
+                let (node, ports) = (view.name_of(peer.node()), ports::in_words(peer.lacks(self.id())));
+                notes.push(format!("{}: {node} does not listen on {ports}", self.name()));
+            }
         }
         notes
     }
@@ -162,7 +199,7 @@ impl Vip {
                 None => ProblemKind::Doubtful { vip, owner }.into(),
             });
         }
-        if let Some(why) = self.local.last_failure() {
+        if let Some(why) = self.last_failure(view) {
             let node = &view.name_of(view.me());
             warnings.push(ProblemKind::AddressRefused { node, vip, why: &why.to_string() }.into());
         }

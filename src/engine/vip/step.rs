@@ -8,7 +8,6 @@ use crate::addresses::{AddressAction, Target};
 use crate::election::candidacy::{Conditions, Phase, Transition};
 use crate::interface::Action;
 use crate::outbox::{Effect, Outbox};
-use crate::reach;
 use crate::text::event::{Notice, VipNotice};
 use crate::text::reason::Ineligible;
 use crate::time::Instant;
@@ -100,7 +99,9 @@ impl Vip {
         let owner = self.owner_and_term(view).map(|(node, _)| node);
         self.conflicts.set_pace(self.id(), owner, &self.ownership, view);
         // After `free_since`, because a free VIP may have to be probed at once.
-        self.conflicts.probe(self.id(), self.probe_need(view), view, outbox);
+        if self.conflicts.probe(self.id(), self.probe_need(view), view, outbox) {
+            self.probe_ports(view, outbox);
+        }
         if let Some(reason) = self.takeover_obstacle(view).filter(|_| !view.node.is_starting(now)) {
             outbox.warn_once(Notice::NoTakeover(reason), now);
         }
@@ -108,9 +109,12 @@ impl Vip {
         let has_new_owner = self.refresh_owner(view, outbox);
 
         let facts = self.facts(view);
-        let refused_until = if self.takes_back(view) { self.local.ready_at() } else { None };
-        let is_moved_here = self.pin.is_here(now) && self.pin.is_fresh(now);
-        self.reachability.update_stand_in(refused_until, is_moved_here, &facts, view);
+        if self.pin.is_here(now) && self.pin.is_fresh(now) && self.is_owned_here() {
+            self.reachability.unblock();
+        }
+        if has_new_owner {
+            outbox.effects.push(Effect::OwnerChanged);
+        }
 
         if self.reachability.step(has_new_owner, &facts, view, outbox) {
             self.local.addresses.announce_again(now);
@@ -242,7 +246,7 @@ impl Vip {
             Transition::TakesOver(term) => {
                 outbox.effects.push(Effect::TookOver { after_lapse: std::mem::take(&mut self.has_lapsed) });
                 self.ownership.took_over(term);
-                self.reachability.note_takeover(self.position, now);
+                self.reachability.note_new_owner(self.position, now);
                 self.leftovers.take_over(&self.config, &self.ownership, view, outbox);
                 self.note_loss(view);
                 let ranking = self.rank_now(view);
@@ -257,11 +261,7 @@ impl Vip {
                 if let Some(reason) = self.dead_port(view) {
                     self.reachability.leave_dead_port(reason, now);
                 } else if let Some(reason) = self.unreachable_handover_reason(view) {
-                    self.local.note_failure(reason, reach::HANDOVER_INTERVAL, now);
-                } else if self.must_give_back(view) {
-                    let time_left = self.reachability.stand_in().ends_at().since(now);
-                    self.local.note_failure(Ineligible::StoodIn, time_left, now);
-                    self.reachability.note_giving_back(now);
+                    self.reachability.leave_unreachable(reason, now);
                 }
                 self.last_loss.announce_release(&why, &self.facts(view), view, outbox);
                 outbox.info(VipNotice::HandedOver(why).of(self.name()), now);

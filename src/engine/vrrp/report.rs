@@ -231,6 +231,8 @@ impl VirtualRouters {
             unowned_ms: None,
             blocked: Vec::new(),
             unverified: Vec::new(),
+            ports: Vec::new(),
+            closed_ports: Vec::new(),
             reason: format!(
                 "VRRPv{} VRID {}: {why}",
                 router.config.settings.version.number(),

@@ -414,6 +414,10 @@ impl RouterState {
         }
     }
 
+    pub(crate) fn addresses(&self) -> &[std::net::IpAddr] {
+        &self.config.addresses
+    }
+
     pub(crate) fn id(&self) -> VipId {
         self.config.vip
     }
@@ -434,7 +438,7 @@ impl RouterState {
     pub(crate) fn set_interface(&mut self, state: Result<MacAddr, Ineligible>, now: Instant) {
         if state.is_ok() && self.interface.is_err() {
             self.local.addresses.announce_again(now);
-            self.local.forget_refusal();
+            self.local.forget_failures();
         }
         self.interface = state;
     }
@@ -443,7 +447,7 @@ impl RouterState {
     /// would not move it to a backup that does not preempt.
     pub(crate) fn set_link_down(&mut self, why: Option<String>) {
         if why.is_none() && self.link_down.is_some() {
-            self.local.forget_refusal();
+            self.local.forget_failures();
         }
         self.link_down = why.map(Ineligible::Reported);
     }

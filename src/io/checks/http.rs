@@ -4,7 +4,6 @@ use super::tls;
 use crate::config::{Check, Http};
 use crate::engine::health::Outcome;
 use crate::io::sys::http::exchange;
-use crate::io::sys::local;
 use crate::io::sys::{clock, trust};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
@@ -15,6 +14,7 @@ use md5::{Digest, Md5};
 use rustls::ClientConfig;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -26,53 +26,31 @@ const MAX_BODY: usize = 64 * 1024;
 pub(super) struct Checker {
     client: Client,
     timeout: Duration,
-    has_weight: bool,
-    all_nginx: super::AllNginx,
+    is_refused: Arc<AtomicBool>,
 }
 
 impl Checker {
-    pub(crate) fn new(check: &Check, http: Http, all_nginx: super::AllNginx) -> Checker {
-        Checker {
-            client: Client::new(http),
-            timeout: check.timeout,
-            has_weight: check.counting.weight != 0,
-            all_nginx,
-        }
-    }
-
-    /// Whether this check asks a web port of this host, none is open, and no published port is known to lead to a checked nginx.
-    /// With a weight, it may only test a side server.
-    fn outranks_nginx(&self) -> bool {
-        let (address, all) = (self.client.http.url.address, self.all_nginx.load());
-        if self.has_weight
-            || all.is_empty()
-            || !all.iter().all(|nginx| nginx.is_unpublished())
-            || !local::WEB_PORTS.contains(&address.port())
-        {
-            return false;
-        }
-
-        // The proxy may only use the other port, or another address.
-        if local::listeners().iter().any(|listener| local::WEB_PORTS.contains(&listener.address.port())) {
-            return false;
-        }
-
-        address.ip().is_loopback() || local::source_to(address.ip()) == Some(address.ip())
+    /// `is_refused` says whether the last connection has failed at once.
+    pub(crate) fn new(check: &Check, http: Http, is_refused: Arc<AtomicBool>) -> Checker {
+        Checker { client: Client::new(http), timeout: check.timeout, is_refused }
     }
 }
 
 impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
-        match self.client.ask(self.timeout).await {
+        let result = self.client.ask(self.timeout).await;
+
+        // A full proxy does not answer, so a timeout is no refusal.
+        let is_refused = result.as_ref().is_err_and(|it| !it.connected && it.kind != FailureKind::TimedOut);
+        self.is_refused.store(is_refused, Ordering::Relaxed);
+
+        match result {
             Ok(answer) => answer.outcome,
             // A proxy whose service is gone accepts a connection and closes it.
             Err(failure) if failure.connected && failure.kind != FailureKind::Closed => {
                 Outcome::BadPage(failure.text)
             }
-            // A full proxy does not answer.
-            Err(failure) if failure.kind == FailureKind::TimedOut => Outcome::Fail(failure.text),
-            Err(failure) if !failure.connected && self.outranks_nginx() => Outcome::NoProxy(failure.text),
             Err(failure) => Outcome::Fail(failure.text),
         }
     }

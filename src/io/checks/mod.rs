@@ -2,7 +2,7 @@
 //!
 //! * `nginx`: watches the master process, the answers and the log disk of an nginx. `conf` reads its configuration.
 //! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`: the other kinds of checks.
-//! * `outage`: whether a failed script means a dead service. `proxies`: which ports belong to a checked proxy.
+//! * `servers`: whether a failed script means that a known server is gone. `web_proxies`: which ports belong to a proxy.
 //! * `published`: which ports lead to containers.
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
@@ -14,10 +14,10 @@ mod http;
 mod interface;
 mod links;
 pub(crate) mod nginx;
-mod outage;
 mod process;
 mod published;
 mod script;
+mod servers;
 mod tcp;
 mod tls;
 mod udp;
@@ -27,29 +27,24 @@ mod worker;
 pub(crate) use bind::{allow_listening_on_vips, forbid_listening_on_vips};
 pub(crate) use links::{answering_hosts, in_use, second_interfaces};
 pub(crate) use tls::Validity;
-pub(crate) use web_proxies::WebProxies;
+pub(crate) use web_proxies::{WebProxies, ports_of_program};
 
 use crate::config::{Address, Check, Config, Kind, Vip};
 use crate::engine::health::{CheckConfig, Outcome, Subject};
-use crate::engine::reach::ports_at;
+use crate::io::sys::local;
 use arc_swap::ArcSwap;
-use haclusterd_proto::VipId;
+use servers::SERVERS;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, timeout_at};
 
-/// The programs whose absence shows that the service is down, whatever the weight of their check.
-const SERVERS: [&str; 6] = ["nginx", "openresty", "angie", "haproxy", "apache2", "httpd"];
-
 /// Called with each result: the names of the check and of its part, and the outcome. Must not block.
 pub type Report = Arc<dyn Fn(&str, &str, Outcome) + Send + Sync>;
-
-/// What the running checks of nginx have found.
-type AllNginx = Arc<ArcSwap<Vec<Arc<nginx::Shared>>>>;
 
 /// A check that runs at each interval.
 trait Checker: Send + 'static {
@@ -61,9 +56,7 @@ trait Checker: Send + 'static {
 #[derive(Debug, Default)]
 pub struct Running {
     checks: Vec<Started>,
-    all_nginx: AllNginx,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
-    site: Arc<ArcSwap<outage::Site>>,
 }
 
 #[derive(Debug)]
@@ -77,11 +70,10 @@ struct Started {
 #[derive(Debug, Default)]
 struct Shared {
     nginx: Arc<nginx::Shared>,
-    all_nginx: AllNginx,
-    http_port: Arc<web_proxies::HttpPort>,
+    /// The last connection of an `http` check was refused.
+    is_refused: Arc<AtomicBool>,
     /// The addresses of all VIPs. A reload changes them without restarting the check.
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
-    site: Arc<ArcSwap<outage::Site>>,
 }
 
 /// Names of the parts of a check. The engine counts the results of each part separately.
@@ -135,24 +127,15 @@ impl Running {
     pub fn update(&mut self, config: &Config, report: &Report) {
         let vips: Arc<[IpAddr]> = config.all_vips().flat_map(Vip::all).map(Address::ip).collect();
         self.vips.store(Arc::new(vips.to_vec()));
-        self.site.store(Arc::new(outage::Site::new(config)));
 
         let mut old = std::mem::take(&mut self.checks);
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
             self.checks.push(unchanged.unwrap_or_else(|| {
-                let shared = Shared {
-                    all_nginx: self.all_nginx.clone(),
-                    vips: self.vips.clone(),
-                    site: self.site.clone(),
-                    ..Shared::default()
-                };
+                let shared = Shared { vips: self.vips.clone(), ..Shared::default() };
                 Started { check: check.clone(), _tasks: start(check, &vips, &shared, report), shared }
             }));
         }
-
-        let of_nginx = self.checks.iter().filter(|started| matches!(started.check.kind, Kind::Nginx(_)));
-        self.all_nginx.store(Arc::new(of_nginx.map(|started| started.shared.nginx.clone()).collect()));
     }
 
     /// Makes the checks forget the failures that they keep until an operator clears them.
@@ -170,32 +153,23 @@ impl Running {
             .collect()
     }
 
-    /// The addresses of the checked nginx at which a connection without data reaches no backend and is not logged.
-    /// They can be wildcards.
-    #[must_use]
-    pub(crate) fn nginx_endpoints(&self) -> Vec<SocketAddr> {
-        self.checks.iter().flat_map(|started| started.shared.nginx.endpoints()).collect()
-    }
-
     /// Where the `http` blocks of the checked nginx listen. These addresses can be wildcards.
     pub(crate) fn nginx_http_sockets(&self) -> Vec<SocketAddr> {
         self.checks.iter().flat_map(|started| started.shared.nginx.http_sockets()).collect()
     }
 
-    /// The VIPs whose port 80 belongs to a process with `is_proxy`, each with whether that check counts for it. `is_listed`: another
-    /// check already has that port tested, so only the VIPs that ignore such tests need an entry.
-    pub(crate) fn proxied_vips(&self, config: &Config, is_listed: bool) -> Vec<(VipId, bool)> {
-        let mut proxied = BTreeMap::new();
+    /// The sockets of this host at which an `http` check was refused. A listener there may only hold the port of a dead container.
+    pub(crate) fn refused_sockets(&self) -> Vec<SocketAddr> {
+        let mut sockets = Vec::new();
         for Started { check, shared, .. } in &self.checks {
-            let sockets = shared.http_port.sockets();
-            for vip in &config.vips {
-                let is_on_vip = vip.ips().any(|ip| ports_at(&sockets, ip).next().is_some());
-                if is_on_vip && (!is_listed || config.ignores_nginx(vip)) {
-                    *proxied.entry(vip.id).or_default() |= vip.placement.counts(&check.name);
-                }
+            if let Kind::Http(http) = &check.kind
+                && shared.is_refused.load(Ordering::Relaxed)
+                && (http.url.address.ip().is_loopback() || local::has_address(http.url.address.ip()))
+            {
+                sockets.push(http.url.address);
             }
         }
-        proxied.into_iter().collect()
+        sockets
     }
 }
 
@@ -220,16 +194,12 @@ fn start(check: &Check, vips: &Arc<[IpAddr]>, shared: &Shared, report: &Report) 
             ));
         }
         Kind::Http(http) => {
-            spawn(&mut tasks, check, http::Checker::new(check, http, shared.all_nginx.clone()), report)
+            spawn(&mut tasks, check, http::Checker::new(check, http, shared.is_refused.clone()), report)
         }
         Kind::Tcp(address) => spawn(&mut tasks, check, tcp::Checker::new(check, address), report),
         Kind::Udp(udp) => spawn(&mut tasks, check, udp::Checker::new(check, udp), report),
-        Kind::Script(script) => {
-            spawn(&mut tasks, check, script::Checker::new(check, script, shared.site.clone()), report)
-        }
-        Kind::Process(process) => {
-            spawn(&mut tasks, check, process::Checker::new(check, process, shared.http_port.clone()), report)
-        }
+        Kind::Script(script) => spawn(&mut tasks, check, script::Checker::new(check, script), report),
+        Kind::Process(process) => spawn(&mut tasks, check, process::Checker::new(check, process), report),
         Kind::File(path) => spawn(&mut tasks, check, file::Checker::new(check, path), report),
         Kind::Interface(interface) => {
             tasks.spawn(interface::watch(check.clone(), interface, report));
@@ -254,7 +224,7 @@ fn spawn(
         loop {
             let outcome = checker.next(&mut schedule).await;
             failures = match outcome {
-                Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::NoProxy(_) | Outcome::Unanswered(..) => {
+                Outcome::Fail(_) | Outcome::BadPage(_) | Outcome::NoServer(_) | Outcome::Unanswered(..) => {
                     fall.min(failures + 1)
                 }
                 _ => 0,

@@ -3,7 +3,6 @@
 
 use super::nginx::master::{has_exited, readiness};
 use super::nginx::processes::{self, State};
-use super::web_proxies::HttpPort;
 use super::worker::BlockingWorker;
 use crate::config::secret::shown_command;
 use crate::config::{Check, Process, Programs};
@@ -13,7 +12,6 @@ use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -33,17 +31,14 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub(crate) fn new(check: &Check, process: Process, port: Arc<HttpPort>) -> Checker {
-        let Process { programs, is_proxy, .. } = process.clone();
+    pub(crate) fn new(check: &Check, process: Process) -> Checker {
+        let programs = process.programs.clone();
         let mut stops = Stops::default();
         let worker = BlockingWorker::new(&check.name, move |(), result| {
             let (pids, fds) = find(&programs);
             stops.update(&pids);
             let running = pids.iter().zip(fds).filter(|(pid, _)| !stops.has_lasted(**pid));
             let _ = result.send(running.map(|(_, fd)| fd).collect());
-            if is_proxy {
-                port.update(&pids);
-            }
         });
         Checker { process, worker, timeout: check.timeout, watched: Vec::new() }
     }

@@ -1,12 +1,10 @@
 //! Runs a program of the operator. The check passes if the program exits with 0.
 
-use super::outage::{Judge, Site};
+use super::servers;
 use super::worker::BlockingWorker;
 use crate::config::{Check, ProgramRules, Script};
 use crate::engine::health::Outcome;
 use crate::io::sys::command::{self, Account, Invocation, RunResult};
-use arc_swap::ArcSwap;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Interval;
@@ -19,18 +17,16 @@ const WEIGHT_OFFSET: i32 = 2;
 pub(super) struct Checker {
     worker: BlockingWorker<(), Outcome>,
     timeout: Duration,
-    judge: Judge,
 }
 
 impl Checker {
-    pub(crate) fn new(check: &Check, script: Script, site: Arc<ArcSwap<Site>>) -> Checker {
-        let judge = Judge::new(check, &script.command, site);
+    pub(crate) fn new(check: &Check, script: Script) -> Checker {
         let timeout = check.timeout;
         let mut has_passed = false;
         let worker = BlockingWorker::new(&check.name, move |(), result| {
             run(&script, timeout, &mut has_passed, result)
         });
-        Checker { worker, timeout, judge }
+        Checker { worker, timeout }
     }
 }
 
@@ -38,9 +34,7 @@ impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
         let result = self.worker.run((), self.timeout + EXTRA_TIMEOUT).await;
-        let outcome = result
-            .unwrap_or_else(|error| Outcome::Fail(error.describe("the previous run has not exited yet")));
-        self.judge.judge(outcome).await
+        result.unwrap_or_else(|error| Outcome::Fail(error.describe("the previous run has not exited yet")))
     }
 }
 
@@ -81,6 +75,8 @@ fn run(script: &Script, timeout: Duration, has_passed: &mut bool, result: &Unbou
             "{reason}, but passes as in keepalived: {} does not begin with #!",
             script.command[0]
         ))
+    } else if program.is_none() && misses_server(script) {
+        Outcome::NoServer(reason)
     } else {
         Outcome::Fail(reason)
     };
@@ -89,4 +85,10 @@ fn run(script: &Script, timeout: Duration, has_passed: &mut bool, result: &Unbou
     if let Some(program) = program {
         program.terminate();
     }
+}
+
+/// Whether the script asks for a known server, and that does not run. The script may only lack the rights to see it.
+fn misses_server(script: &Script) -> bool {
+    let words: Vec<&str> = script.command.iter().map(String::as_str).collect();
+    servers::named_server(&words).is_some_and(|server| !servers::runs(server))
 }

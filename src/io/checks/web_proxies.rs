@@ -1,13 +1,12 @@
-//! Finds out from `/proc` which proxies listen on the web ports, and at which addresses.
+//! Finds out from `/proc` which proxies listen on the web ports, and which other ports they have.
 
 use super::nginx::{master, processes};
 use super::published::Published;
-use crate::io::locked;
 use crate::io::sys::local;
 use crate::io::sys::sockets::Listener;
+use std::collections::BTreeSet;
 use std::fs;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::Mutex;
+use std::net::IpAddr;
 
 /// Number of each process's open files that are looked at. Servers open their ports first, and can have very many connections.
 const MAX_FILES: usize = 4096;
@@ -47,34 +46,17 @@ impl WebProxies {
     }
 }
 
-/// Where a proxy listens on port 80. Port 443 is left out: in TCP mode, each test by a node of 0.6.0 would reach a backend.
-#[derive(Debug, Default)]
-pub(super) struct HttpPort {
-    sockets: Mutex<Vec<SocketAddr>>,
-    /// The processes and the inodes for which they were found.
-    basis: Mutex<(Vec<u32>, Vec<u32>)>,
-}
+/// The ports on which the processes with this name listen for the VIPs. This can block.
+pub(crate) fn ports_of_program(name: &str, vips: &[IpAddr]) -> BTreeSet<u16> {
+    let mut listeners = local::listeners();
+    listeners
+        .retain(|Listener { address, .. }| address.ip().is_unspecified() || vips.contains(&address.ip()));
 
-impl HttpPort {
-    /// Looks at the proxy's processes. While nothing listens, the last result stays. This can block.
-    pub(crate) fn update(&self, pids: &[u32]) {
-        let mut listeners = local::listeners();
-        listeners.retain(|listener| listener.address.port() == 80);
-
-        let basis = (pids.to_vec(), listeners.iter().map(|listener| listener.inode).collect());
-        if listeners.is_empty() || *locked(&self.basis) == basis {
-            return;
-        }
-
-        let own = pids.iter().flat_map(|pid| take_open_in(*pid, &mut listeners));
-        let sockets = own.map(|listener| listener.address).collect();
-        *locked(&self.sockets) = sockets;
-        *locked(&self.basis) = basis;
+    let mut ports = BTreeSet::new();
+    for pid in processes::all().filter(|pid| processes::name(*pid) == name) {
+        ports.extend(take_open_in(pid, &mut listeners).iter().map(|listener| listener.address.port()));
     }
-
-    pub(crate) fn sockets(&self) -> Vec<SocketAddr> {
-        locked(&self.sockets).clone()
-    }
+    ports
 }
 
 /// Removes and returns the sockets that a process has open, as far as the daemon may see that.

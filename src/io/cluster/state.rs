@@ -38,6 +38,7 @@ mod format;
 pub(crate) mod inherited;
 pub(crate) mod migration;
 pub(crate) mod moves;
+pub(crate) mod ports;
 pub(crate) mod rejoined;
 pub(crate) mod removals;
 pub(crate) mod side_files;
@@ -95,6 +96,7 @@ const TERM: &str = "term";
 const LEFT: &str = "left";
 const STANDBY: &str = "standby";
 const MOVES: &str = "moves.json";
+const PORTS: &str = "ports.json";
 const PROMISE: &str = "promise.json";
 const ADDRESS: &str = "address.json";
 const FINISHED: &str = "finished.json";
@@ -233,6 +235,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
         LEASE,
         STANDBY,
         MOVES,
+        PORTS,
         PROMISE,
         ADDRESS,
         OWNERS,

@@ -134,10 +134,9 @@ fn report_full_link(shared: &Mutex<Watched>, inputs: &Inputs) {
     }
 }
 
-/// Tells the engine for which VIPs the queue of port 80 is full, as it is while HAProxy is at its `maxconn`.
+/// Tells the engine for which VIPs the queue of a watched port is full, as it is while HAProxy is at its `maxconn`.
 fn report_queues(shared: &Mutex<Watched>, inputs: &Inputs) {
-    let mut listeners = sockets::listening().unwrap_or_default();
-    listeners.retain(|listener| listener.address.port() == 80);
+    let listeners = sockets::listening().unwrap_or_default();
 
     let mut queued = Vec::new();
     for (socket, vip) in &locked(shared).sockets {
@@ -188,15 +187,8 @@ impl Watched {
             let (client, server) =
                 if syn.has(ACK) { (syn.to.ip(), syn.from) } else { (syn.from.ip(), syn.to) };
             let is_incoming = *is_sent == syn.has(ACK) && server.is_ipv4();
-            let at_port = |port| {
-                let any = is_incoming.then(|| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port));
-                self.sockets
-                    .get(&SocketAddr::new(server.ip(), port))
-                    .or_else(|| self.sockets.get(&any?))
-                    .copied()
-            };
-            let only_answers_count = server.port() == 443 && at_port(443).is_none();
-            let Some(vip) = at_port(if only_answers_count { 0 } else { server.port() }) else { continue };
+            let any = is_incoming.then(|| SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), server.port()));
+            let Some(&vip) = self.sockets.get(&server).or_else(|| self.sockets.get(&any?)) else { continue };
             if client == server.ip() || client.is_loopback() {
                 continue;
             }
@@ -204,8 +196,6 @@ impl Watched {
                 (self.nodes.binary_search(&client).is_ok(), self.served.contains(&(client, server)));
             // This host sends a request when it balances the connection.
             let traffic = match (*is_sent, is_node) {
-                (true, false) if only_answers_count && syn.has(ACK) => Traffic::HttpsServed,
-                _ if only_answers_count => continue,
                 (false, _) if syn.has(ACK) || at >= MAX_PACKETS - ANSWER_DISTANCE => continue,
                 (true, true) => Traffic::NodeServed,
                 (true, false) => Traffic::ClientServed,
@@ -268,33 +258,14 @@ mod tests {
             ("0.0.0.0:80", "0.0.0.0:80", true),
             ("[::]:80", "10.0.0.101:80", true),
         ] {
-            let listeners = [(full, true), (other, false)].map(|(text, is_full)| Listener {
-                address: text.parse().unwrap(),
-                inode: 0,
-                waiting: 1,
-                is_full,
-            });
+            let listeners = [(full, true), (other, false)]
+                .map(|(text, is_full)| Listener { is_full, ..Listener::at(text.parse().unwrap()) });
             assert_eq!(
                 is_queue_full(([10, 0, 0, 100], 80).into(), &listeners),
                 counts,
                 "{full} beside {other}"
             );
         }
-    }
-
-    #[test]
-    fn port_0_only_asks_for_answers_at_port_443() {
-        let sockets = [80, 0].map(|port| (([10, 0, 0, 100], port).into(), VipId(1)));
-        let mut watched = Watched { sockets: sockets.into(), ..Watched::default() };
-        let (client, server) =
-            (SocketAddr::from(([10, 0, 0, 7], 5000)), SocketAddr::from(([10, 0, 0, 100], 443)));
-
-        let answer = (Segment { from: server, to: client, flags: SYN | ACK }, true);
-        assert_eq!(watched.evaluate(&[answer]), [(VipId(1), Traffic::HttpsServed)].into());
-
-        let request = (Segment { from: client, to: server, flags: SYN }, false);
-        let statistics = (Segment { from: (server.ip(), 8404).into(), to: client, flags: SYN | ACK }, true);
-        assert_eq!(watched.evaluate(&[request, statistics]), [].into());
     }
 
     #[test]

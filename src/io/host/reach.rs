@@ -57,11 +57,11 @@ impl Tester {
         };
         let (kernel, inputs) = (self.kernel.clone(), self.inputs.clone());
         tokio::spawn(async move {
-            let mut attempts =
-                join_all(addresses.iter().map(|address| address.attempt(&test.members, &kernel))).await;
-            attempts.extend(
-                join_all(routed.iter().map(|sockets| attempt_by_route(sockets, &test.members))).await,
-            );
+            let direct = join_all(addresses.iter().map(|address| address.attempt(&test.members, &kernel)));
+            let by_route = join_all(routed.iter().map(|sockets| attempt_by_route(sockets, &test)));
+            let (direct, by_route) = join(direct, by_route).await;
+            let (attempts, accepted): (Vec<_>, Vec<_>) = direct.into_iter().chain(by_route).unzip();
+
             let badness = |attempt: &Attempt| match attempt {
                 Attempt::Answered => 0,
                 Attempt::Reached => 1,
@@ -70,7 +70,7 @@ impl Tester {
                 Attempt::Missed { .. } => 4,
             };
             let attempt = attempts.into_iter().max_by_key(badness).unwrap_or(Attempt::Unknown);
-            inputs(Input::Tried { vip: test.vip, attempt });
+            inputs(Input::Tried { vip: test.vip, attempt, accepted: accepted.concat() });
         });
     }
 
@@ -89,6 +89,30 @@ impl Tester {
             all.push(Address { ip, network, sockets: ports.map(socket).collect() });
         }
         all
+    }
+
+    /// Performs [`Action::ProbePorts`](crate::engine::Action::ProbePorts), in the subnets in which this host has an address.
+    pub(crate) fn probe_ports(&self, id: VipId, ports: &BTreeSet<u16>, interfaces: &Interfaces) {
+        let Some(vip) = interfaces.vip(id) else { return };
+        let own = &interfaces.host_addresses;
+        let mut seen = BTreeSet::new();
+
+        for ip in vip.ips().filter(|ip| !own.contains(*ip)) {
+            let Some((index, _)) = own.iter().find(|(_, net)| net.contains(&ip)) else { continue };
+            if !seen.insert((*index, ip.is_ipv6())) {
+                continue;
+            }
+
+            for &port in ports {
+                let Some(network) = Network::new(*index, interfaces, &self.responses) else { break };
+                let inputs = self.inputs.clone();
+                tokio::spawn(async move {
+                    if network.connect(SocketAddr::new(ip, port)).await == Access::Accepted {
+                        inputs(Input::PortAccepted(id));
+                    }
+                });
+            }
+        }
     }
 
     /// Performs [`Action::TestPorts`](crate::engine::Action::TestPorts).
@@ -119,15 +143,20 @@ fn routed_sockets(vip: &Vip, test: &VipTest, interfaces: &Interfaces) -> Vec<Vec
     routed.map(sockets).filter(|sockets| !sockets.is_empty()).collect()
 }
 
-/// Connects to the ports of one address. If none accepts, tries the first port on the members' own addresses.
-async fn attempt_by_route(sockets: &[SocketAddr], members: &[(NodeId, IpAddr)]) -> Attempt {
-    if join_all(sockets.iter().map(|socket| connect(*socket, None))).await.contains(&Access::Accepted) {
-        return Attempt::Reached;
+/// Connects to the ports of one address, and also returns those that have accepted. If that fails, tries the first port on the members' own addresses.
+async fn attempt_by_route(sockets: &[SocketAddr], test: &VipTest) -> (Attempt, Vec<SocketAddr>) {
+    let results = join_all(sockets.iter().map(|socket| connect(*socket, None))).await;
+    let accepted = sockets.iter().zip(results).filter(|(_, access)| *access == Access::Accepted);
+    let accepted: Vec<SocketAddr> = accepted.map(|(socket, _)| *socket).collect();
+
+    let is_missed = sockets.iter().any(|socket| test.open.contains(socket) && !accepted.contains(socket));
+    if !is_missed && !accepted.is_empty() {
+        return (Attempt::Reached, accepted);
     }
-    let members = members.iter().map(async |(node, addr)| {
+    let members = test.members.iter().map(async |(node, addr)| {
         (connect(SocketAddr::new(*addr, sockets[0].port()), None).await > Access::Dropped).then_some(*node)
     });
-    Attempt::Missed { reaches: join_all(members).await.into_iter().flatten().collect() }
+    (Attempt::Missed { reaches: join_all(members).await.into_iter().flatten().collect() }, accepted)
 }
 
 /// `None`: neither a target nor a neighbor answers.
@@ -156,12 +185,19 @@ async fn test_target(target: &PortTarget, network: &Network) -> Vec<PortTest> {
 }
 
 impl Address {
+    /// Also returns the VIP's sockets that have accepted.
+    async fn attempt(&self, members: &[(NodeId, IpAddr)], kernel: &Kernel) -> (Attempt, Vec<SocketAddr>) {
+        let results = join_all(self.sockets.iter().map(|(socket, _)| self.network.connect(*socket))).await;
+        let accepted = self.sockets.iter().zip(&results).filter(|(_, access)| **access == Access::Accepted);
+        let accepted = accepted.map(|((socket, _), _)| SocketAddr::new(self.ip, socket.port())).collect();
+        (self.judge(&results, members, kernel).await, accepted)
+    }
+
     /// If the address cannot be reached, this also tries members and neighbors, to find out whether this host itself is
     /// cut off.
-    async fn attempt(&self, members: &[(NodeId, IpAddr)], kernel: &Kernel) -> Attempt {
-        let results = join_all(self.sockets.iter().map(|(socket, _)| self.network.connect(*socket))).await;
+    async fn judge(&self, results: &[Access], members: &[(NodeId, IpAddr)], kernel: &Kernel) -> Attempt {
         let is_missed =
-            self.sockets.iter().zip(&results).any(|((_, is_open), got)| *is_open && *got != Access::Accepted);
+            self.sockets.iter().zip(results).any(|((_, is_open), got)| *is_open && *got != Access::Accepted);
         if !is_missed && results.contains(&Access::Accepted) {
             return Attempt::Reached;
         }

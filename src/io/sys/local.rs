@@ -14,8 +14,8 @@ use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// nginx's usual ports.
-pub(in crate::io) const WEB_PORTS: [u16; 2] = [80, 443];
+pub(in crate::io) use crate::engine::reach::WEB_PORTS;
+
 /// The state "listening" in `/proc/net/tcp`.
 const LISTENING_STATE: &str = "0A";
 
@@ -131,38 +131,23 @@ pub(crate) fn missing_addresses_by(node: &Node, has_address: impl Fn(IpAddr) -> 
     warnings
 }
 
-/// The addresses and ports of VIPs to which observers may connect. Those that cover all addresses come first.
-/// Empty if no web server is checked. `nginx_endpoints`: where a connection does no harm to a checked proxy.
+/// See [`Input::Sockets`](crate::engine::Input::Sockets). Leaves out the listeners that should have accepted a `refused` connection.
 #[must_use]
-pub(crate) fn sockets(config: &Config, nginx_endpoints: &[SocketAddr]) -> Vec<SocketAddr> {
-    let mut ports = Vec::new();
-    let mut checks_nginx = false;
-    for check in &config.checks {
-        checks_nginx |= matches!(check.kind, Kind::Nginx(_));
-        let http = match &check.kind {
-            Kind::Http(http) => Some(http),
-            Kind::Nginx(nginx) => nginx.request.as_ref(),
-            _ => None,
-        };
-        ports.extend(http.map(|http| http.url.address.port()));
+pub(crate) fn sockets(ports: &BTreeSet<u16>, refused: &[SocketAddr]) -> Vec<SocketAddr> {
+    let mut sockets = BTreeSet::new();
+    for listener in listeners() {
+        let port = listener.address.port();
+        if !ports.contains(&port) || refused.iter().any(|socket| listener.may_accept(*socket)) {
+            continue;
+        }
+
+        sockets.insert(listener.address);
+        let any_ipv4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        if listener.may_accept(any_ipv4) {
+            sockets.insert(any_ipv4);
+        }
     }
-    // The port of a check is not enough, because it may be closed to other hosts.
-    if !checks_nginx && !ports.is_empty() {
-        ports.extend(WEB_PORTS);
-    }
-    ports.extend(nginx_endpoints.iter().map(SocketAddr::port).filter(|port| WEB_PORTS.contains(port)));
-    if ports.is_empty() {
-        return Vec::new();
-    }
-    let vips: Vec<IpAddr> = config.vips.iter().flat_map(Vip::all).map(|address| address.ip()).collect();
-    let serves = |socket: &SocketAddr| {
-        ports.contains(&socket.port()) && (socket.ip().is_unspecified() || vips.contains(&socket.ip()))
-    };
-    let mut sockets: Vec<SocketAddr> =
-        listeners().iter().map(|listener| listener.address).filter(serves).collect();
-    sockets.sort_unstable_by_key(|socket| (!socket.ip().is_unspecified(), *socket));
-    sockets.dedup();
-    sockets
+    sockets.into_iter().collect()
 }
 
 /// Where any program listens on this port.
@@ -206,7 +191,7 @@ fn socket(line: &str) -> Option<Listener> {
         v6 => IpAddr::V6(Ipv6Addr::from(<[u8; 16]>::try_from(v6.concat()).ok()?)),
     };
     let address = SocketAddr::new(addr, u16::from_str_radix(port, 16).ok()?);
-    Some(Listener { address, inode, waiting, is_full: false })
+    Some(Listener { inode, waiting, ..Listener::at(address) })
 }
 
 /// Warnings about interfaces that this host does not have.
@@ -232,6 +217,26 @@ mod tests {
         assert!(has_address([127, 0, 0, 1].into()) && !has_address([192, 0, 2, 1].into()));
     }
 
+    #[test]
+    fn listener_counts_for_the_families_that_it_accepts_unless_it_refuses() {
+        use socket2::{Domain, Socket, Type};
+
+        for is_ipv6_only in [false, true] {
+            let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, None) else {
+                return println!("NOT RUN: this kernel lacks IPv6");
+            };
+            socket.set_only_v6(is_ipv6_only).unwrap();
+            socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)).into()).unwrap();
+            socket.listen(1).unwrap();
+            let port = socket.local_addr().unwrap().as_socket().unwrap().port();
+
+            let found = sockets(&[port].into(), &[]);
+            assert_eq!(found.contains(&(Ipv4Addr::UNSPECIFIED, port).into()), !is_ipv6_only);
+            assert!(found.contains(&(Ipv6Addr::UNSPECIFIED, port).into()));
+            assert_eq!(sockets(&[port].into(), &[(Ipv6Addr::LOCALHOST, port).into()]), []);
+        }
+    }
+
     #[cfg(target_endian = "little")]
     #[test]
     fn listening_socket_is_parsed_but_no_connection() {
@@ -239,7 +244,7 @@ mod tests {
             "   0: 0100007F:1F90 00000000:0000 0A 00000000:0000000B 00:00000000 00000000     0        0 71";
         assert_eq!(
             socket(line),
-            Some(Listener { address: ([127, 0, 0, 1], 8080).into(), inode: 71, waiting: 11, is_full: false })
+            Some(Listener { inode: 71, waiting: 11, ..Listener::at(([127, 0, 0, 1], 8080).into()) })
         );
         let line = " 1: 00000000000000000000000001000000:0050 00000000000000000000000000000000:0000 0A 0:0 0 0 0 0 1";
         assert_eq!(socket(line).unwrap().address, "[::1]:80".parse().unwrap());

@@ -21,6 +21,7 @@ const TCPDIAG_GETSOCK: u16 = 18;
 // From linux/inet_diag.h and linux/tcp.h.
 const HEADER_LENGTH: usize = 72;
 const INET_DIAG_INFO: u16 = 2;
+const INET_DIAG_SKV6ONLY: u16 = 11;
 const LAST_DATA_SENT_OFFSET: usize = 44;
 const LAST_DATA_RECV_OFFSET: usize = 52;
 const LAST_ACK_RECV_OFFSET: usize = 56;
@@ -95,12 +96,14 @@ pub(in crate::io) struct Listener {
     pub waiting: u32,
     /// So many wait that the kernel ignores new ones. `false` if that is unknown.
     pub is_full: bool,
+    /// It has `IPV6_V6ONLY`. `false` if that is unknown.
+    pub is_ipv6_only: bool,
 }
 
 impl Listener {
     /// A socket of which only the address is known.
     pub(crate) fn at(address: SocketAddr) -> Listener {
-        Listener { address, inode: 0, waiting: 0, is_full: false }
+        Listener { address, inode: 0, waiting: 0, is_full: false, is_ipv6_only: false }
     }
 
     /// Whether the socket listens on this address, or on its port of all addresses.
@@ -112,17 +115,25 @@ impl Listener {
 
     /// Like [`Listener::accepts`], but a socket for all IPv6 addresses may take IPv4 too.
     pub(crate) fn may_accept(&self, address: SocketAddr) -> bool {
-        self.accepts(address) || self.address == SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()))
+        let is_for_all = self.address == SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
+        self.accepts(address) || (is_for_all && !self.is_ipv6_only)
     }
 }
 
 /// The sockets on which programs listen.
 pub(in crate::io) fn listening() -> io::Result<Vec<Listener>> {
     let mut found = Vec::new();
-    dump(StateFlags::LISTEN, |answer| {
+    dump_with(StateFlags::LISTEN, 0, &[], |answer, bytes| {
+        let is_ipv6_only =
+            bytes.get(HEADER_LENGTH..).and_then(|rest| attribute(rest, INET_DIAG_SKV6ONLY)) == Some(&[1]);
         let (waiting, backlog) = (answer.recv_queue, answer.send_queue);
-        let listener =
-            |address| Listener { address, inode: answer.inode, waiting, is_full: waiting > backlog };
+        let listener = |address| Listener {
+            address,
+            inode: answer.inode,
+            waiting,
+            is_full: waiting > backlog,
+            is_ipv6_only,
+        };
         found.extend(connection(answer).map(|socket| listener(socket.server)));
         ControlFlow::Continue(())
     })?;

@@ -6,22 +6,23 @@ use crate::net::{CLIENT, Net};
 use crate::network::close_port;
 use crate::node::Node;
 use crate::orders::{ends, said};
-use crate::{in_parallel, timing};
-use Outcome::{Check, Missed, Port};
+use crate::{haproxy, in_parallel, timing};
+use Outcome::{Check, Listener, Missed, Port};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::process::{Child, Stdio};
 use std::time::Instant;
 
 /// Makes a case of each cell.
 macro_rules! table {
-    ($($row:ident, $fault:ident: $nginx:ident, $haproxy:ident, $migrated:ident, $with_http:ident;)*) => {$(
+    ($($row:ident, $fault:ident: $nginx:ident, $haproxy:ident, $migrated:ident, $with_ports:ident;)*) => {$(
         mod $row {
             use super::*;
             table!(nginx, Site::Nginx, Fault::$fault, $nginx);
             table!(haproxy, Site::Haproxy, Fault::$fault, $haproxy);
             table!(migrated, Site::Migrated, Fault::$fault, $migrated);
-            table!(migrated_with_http, Site::MigratedWithHttp, Fault::$fault, $with_http);
+            table!(migrated_with_ports, Site::MigratedWithPorts, Fault::$fault, $with_ports);
         }
     )*};
     ($name:ident, $site:expr, $fault:expr, $outcome:expr) => {
@@ -33,9 +34,9 @@ macro_rules! table {
 }
 
 table! {
-    //                             nginx  HAProxy  migrated  with http
+    //                             nginx  HAProxy  migrated  with ports
     service_is_dead, Dead:         Check, Check,   Check,    Check;
-    does_not_listen_yet, Starting: Check, Missed,  Missed,   Check;
+    does_not_listen_yet, Starting: Check, Listener, Missed,  Listener;
     firewall_is_closed, Firewall:  Port,  Port,    Missed,   Port;
 }
 
@@ -46,8 +47,8 @@ enum Site {
     Haproxy,
     /// A script with a weight looks for nginx's process.
     Migrated,
-    /// The same after `migrate --finish`, with the check that the guide adds.
-    MigratedWithHttp,
+    /// The same after `migrate --finish`, with the key `ports`.
+    MigratedWithPorts,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -61,6 +62,7 @@ enum Fault {
 #[derive(Clone, Copy, PartialEq)]
 enum Outcome {
     Check,
+    Listener,
     Port,
     Missed,
 }
@@ -75,7 +77,7 @@ fn run(site: Site, fault: Fault, outcome: Outcome) {
 
     let lab = &pair.lab;
     let (status, simulate, standby, owner, answer) = match outcome {
-        Check | Port => ("DEGRADED", 2, 1, 1, Some("lb1")),
+        Check | Listener | Port => ("DEGRADED", 2, 1, 1, Some("lb1")),
         Missed => ("OK", 0, 0, 2, None),
     };
     for node in &lab.nodes {
@@ -83,6 +85,7 @@ fn run(site: Site, fault: Fault, outcome: Outcome) {
             let text = said(&node.run(&["status"]));
             has_failed_check(node) == (outcome == Check)
                 && text.starts_with(status)
+                && (outcome != Listener || text.contains("lb2 does not listen on port 80"))
                 && (outcome != Port || text.contains("10.0.0.12:80"))
         });
     }
@@ -197,14 +200,14 @@ impl Pair {
         let (lab, servers) = match site {
             Site::Nginx => (Lab::form_with(&["member"; 2], VIP, |node| node.finds_nginx = true), Vec::new()),
             Site::Haproxy => with_haproxy(),
-            Site::Migrated | Site::MigratedWithHttp => (migrated(), Vec::new()),
+            Site::Migrated | Site::MigratedWithPorts => (migrated(), Vec::new()),
         };
         lab.until_in_contact(1, 2);
         lab.until_settled();
         lab.until_ok(1..=2);
 
-        if site == Site::MigratedWithHttp {
-            add_http_check(&lab);
+        if site == Site::MigratedWithPorts {
+            name_ports(&lab);
         }
         lab.until_only_at(1);
         Pair { site, servers, lab }
@@ -217,7 +220,7 @@ impl Pair {
             self.lab.node(2).kill_nginx();
         }
 
-        self.until_checks_fail(if self.site == Site::MigratedWithHttp { 2 } else { 1 });
+        self.until_checks_fail(1);
     }
 
     /// Restarts the backup's service, which then waits for its configuration in a named pipe.
@@ -231,7 +234,7 @@ impl Pair {
         });
 
         // Checks that only look for a process pass again.
-        self.until_checks_fail(usize::from(matches!(self.site, Site::Nginx | Site::MigratedWithHttp)));
+        self.until_checks_fail(usize::from(self.site == Site::Nginx));
     }
 
     #[track_caller]
@@ -247,6 +250,10 @@ impl Server {
     pub fn start(host: usize, program: &str, options: &str) -> Server {
         Server(Net.command(host, program).args(options.split(' ')).stdout(Stdio::null()).spawn().unwrap())
     }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
 }
 
 impl Drop for Server {
@@ -256,28 +263,11 @@ impl Drop for Server {
     }
 }
 
-/// All hosts see each other's processes, so each HAProxy has a name of its own.
 fn with_haproxy() -> (Lab, Vec<Server>) {
     let servers = std::cell::RefCell::new(Vec::new());
     let lab = Lab::form_with(&["member"; 2], VIP, |node| {
-        let host = node.host;
-        node.kill_nginx();
-        node.watches_nginx = false;
-        node.extra_config = format!(
-            "[[check]]\nname = 'haproxy'\nkind = 'process'\nprogram = 'haproxy{host}'\nis_proxy = true\ntimeout = '9s'\n"
-        );
-
-        let program = format!("/run/haproxy{host}");
-        let config = format!(
-            "global\n maxconn 100\n nbthread 1\nfrontend web\n mode http\n timeout client 1m\n bind :80\n bind :443\n \
-             http-request return status 200 content-type text/plain string lb{host}\n"
-        );
-        symlink("/usr/sbin/haproxy", &program).unwrap();
-        fs::write(format!("{program}.cfg"), config).unwrap();
-        servers.borrow_mut().push(Server::start(host, &program, &format!("-db -f {program}.cfg")));
-        timing::until("HAProxy answers", || {
-            answering_host(Net, [10, 0, 0, 10 + host as u8].into()).is_some()
-        });
+        haproxy::check_only(node);
+        servers.borrow_mut().push(haproxy::start(node.host, &[80, 443]));
     });
     (lab, servers.into_inner())
 }
@@ -310,18 +300,12 @@ fn migrated() -> Lab {
     lab
 }
 
-fn add_http_check(lab: &Lab) {
+fn name_ports(lab: &Lab) {
     for host in 1..=2 {
         ends(lab, host, "migrate --finish", 0, "");
         lab.until_ok(1..=2);
     }
 
-    let guide =
-        fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guide/maintenance.md")).unwrap();
-    let (_, rest) = guide.split_once("```toml\n").unwrap();
-    let (check, _) = rest.split_once("```").unwrap();
-    let settings = lab.nodes[0].must(&["settings", "show"]);
-    fs::write("/run/settings", format!("{settings}\n{check}timeout = '9s'\n")).unwrap();
-    ends(lab, 1, "settings apply /run/settings", 0, "");
+    ends(lab, 1, "vip set 10.0.0.100 --ports 80", 0, "");
     lab.until_ok(1..=2);
 }

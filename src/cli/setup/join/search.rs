@@ -220,6 +220,7 @@ impl Search<'_> {
         print::text(&note);
 
         let cluster = NewCluster {
+            ports: None,
             announce,
             forget_after: self.args.forget_after,
             token: Some(token.clone()),

@@ -131,12 +131,15 @@ impl Names {
                 let addresses: Vec<String> = all.iter().map(|(_, addr)| addr.to_string()).collect();
                 format!("addresses of this host as a real server: {}", addresses.join(" "))
             }
-            Input::Proxied(vips) => format!("a proxy has port 80 of {} VIPs", vips.len()),
+            Input::PortAccepted(vip) => format!("{}: a port has accepted a test", self.vip(*vip)),
+            Input::Prepare(_) => "told to test the next owners".into(),
             Input::Sockets(sockets) => {
                 let sockets: Vec<String> = sockets.iter().map(ToString::to_string).collect();
-                format!("nginx accepts connections on {}", sockets.join(" "))
+                format!("programs listen on {}", sockets.join(" "))
             }
-            Input::Tried { vip, attempt } => format!("{}: attempt to connect: {attempt:?}", self.vip(*vip)),
+            Input::Tried { vip, attempt, .. } => {
+                format!("{}: attempt to connect: {attempt:?}", self.vip(*vip))
+            }
             Input::Subnets(all) => format!("this host's addresses in the subnets of the VIPs: {all:?}"),
             Input::PacketArrived(own) => format!("packets may still arrive on the interface of {own}"),
             Input::PortsTested { from, tests: None } => format!("no host answers {from}"),
@@ -313,6 +316,7 @@ impl Names {
             }
             Action::Probe(vip) => (Some(*vip), true, format!("probe {}", self.vip(*vip))),
             Action::ProbeHost(vip, mac) => (Some(*vip), true, format!("probe {} at {mac}", self.vip(*vip))),
+            Action::ProbePorts(vip, _) => (Some(*vip), true, format!("test the ports of {}", self.vip(*vip))),
             Action::TryVip { vip, .. } => (Some(*vip), true, format!("connect to {}", self.vip(*vip))),
             Action::TestPorts { targets, .. } => {
                 let nodes: Vec<NodeId> = targets.iter().map(|target| target.node).collect();
@@ -339,6 +343,7 @@ impl Names {
                 (None, true, format!("send the cluster document to {}", self.all(&[*to])))
             }
             Action::Dismiss(nodes) => (None, false, format!("disconnect {}", self.all(nodes))),
+            Action::StorePorts(ports) => (None, true, format!("store the ports of {} VIPs", ports.len())),
             Action::StoreMoves(moves) => (None, true, format!("store {} moves", moves.len())),
             Action::StoreTerm(term) => (None, true, format!("store term {term} for the next start")),
             Action::WithdrawVoters => (None, false, "withdraw the proposed voters".into()),
@@ -380,6 +385,9 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Overrule(..) => "overrule",
         Message::Kept(_) => "kept connections",
         Message::Unanswered(_) => "unanswered test",
+        Message::Ports(_) => "ports",
+        Message::TestMe => "request for a test",
+        Message::Tested { .. } => "result of a test",
         Message::GatewaySilent(_) => "silent gateway",
         Message::GatewayAnswered(_) => "answer of the gateway",
         Message::Move(_) => "move",
@@ -425,8 +433,8 @@ fn check(name: &str, part: &str, outcome: &Outcome) -> String {
         Outcome::Saturated(reason) => format!("is saturated: {reason}"),
         Outcome::Number(number) => format!("has the number {number}"),
         Outcome::Fail(reason) | Outcome::Unanswered(reason, _) => format!("fails: {reason}"),
-        Outcome::Outage(reason, _) | Outcome::NoProxy(reason) => {
-            format!("fails, and its service is gone: {reason}")
+        Outcome::NoServer(reason) => {
+            format!("fails, and its server is gone: {reason}")
         }
         Outcome::BadPage(reason) => format!("finds a bad page: {reason}"),
         Outcome::Certain(reason) | Outcome::Closing(reason) => {

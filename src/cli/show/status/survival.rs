@@ -17,7 +17,8 @@ pub(super) fn lines(snapshot: &Snapshot) -> Vec<String> {
     let mut lines = Vec::new();
     for ((needs, follows_role), vips) in &groups {
         // The forecast does not know that a failover may close a port.
-        if lacks_port && needs.iter().all(|need| need.safe_to_stop) {
+        let is_any_closed = vips.iter().any(|vip| lacks_port_on_next_owner(vip));
+        if (lacks_port || is_any_closed) && needs.iter().all(|need| need.safe_to_stop) {
             continue;
         }
 
@@ -32,6 +33,10 @@ pub(super) fn lines(snapshot: &Snapshot) -> Vec<String> {
         lines.push("with two voters, a VIP may have two owners if the network splits".into());
     }
     lines
+}
+
+fn lacks_port_on_next_owner(vip: &Vip) -> bool {
+    vip.closed_ports.iter().any(|closed| !closed.is_filtered && Some(&closed.node) == vip.next_owner.as_ref())
 }
 
 fn outcome(needs: &[Need], follows_role: bool) -> String {

@@ -284,6 +284,9 @@ keys! {
         /// [Only a node that passes it may own the VIP](vips.md#a-vip-that-follows-a-role).
         /// Values: name of a check.
         ROLE("role", Cluster): String = text(check_name);
+        /// The [ports](vips.md#ports) on which a node must listen to serve the VIP. Other nodes test them.
+        /// Values: list of up to 8 TCP ports. Default: those of 80, 443 and its checks' `url` on which its owner listens.
+        PORTS("ports", Cluster): BTreeSet<u16> = tcp_ports(haclusterd_proto::ports::MAX_PORTS), since(Level::PORTS);
         /// [Order of preference](vips.md#preferred-nodes); ranks before priorities.
         /// Values: list of node names.
         PREFER("prefer", Cluster): Vec<String> = nodes;

@@ -14,7 +14,7 @@ const ALLOWED: [&str; 2] = [
      spread = true
      [[vip]]
      name = 'web'\n addresses = '10.0.0.9'\n interface = 'eth0'\n label = 'eth0:v'\n routes = []\n rules = []
-     preempt = true\n preempt_delay = '1s'\n announce_refresh = '1s'\n finish = '1s'\n finish_ports = [80]\n reset_delay = '1s'\n balance = [80]
+     preempt = true\n preempt_delay = '1s'\n announce_refresh = '1s'\n finish = '1s'\n finish_ports = [80]\n ports = [80]\n reset_delay = '1s'\n balance = [80]
      cloud = 'none'\n announce = 'arp'\n checks = []\n role = 'a'\n prefer = 'lb1'\n only = 'lb1'
      find_interface = true\n real_prefix = true\n smtp_alert = true\n notify = '/a'\n notify_user = 'a'
      notify_master = '/a'\n notify_backup = '/a'\n notify_fault = '/a'\n notify_stop = '/a'

@@ -6,7 +6,7 @@
 
 use super::Trust;
 use super::rounds::Rounds;
-use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outage, Outcome, Subject};
+use crate::interface::checks::{CheckConfig, Initial, LOGS_PART, Outcome, Subject};
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::member::{CheckState, MISSING_CHECK};
 use serde::Serialize;
@@ -50,12 +50,9 @@ struct Part {
     /// The last result was [`Outcome::Closing`].
     #[serde(skip)] // the model has no such result
     is_closing: bool,
-    /// The last result was [`Outcome::NoProxy`].
+    /// The last result was [`Outcome::NoServer`].
     #[serde(skip)] // the model has no such result
-    misses_proxy: bool,
-    /// `None`: the last result was not [`Outcome::Outage`].
-    #[serde(skip)] // the model has no such result
-    outage: Option<Outage>,
+    misses_server: bool,
     /// Message of the last result. `None`: it passed without one.
     message: Option<Message>,
     /// The degree of the last failed result. `None`: there was none.
@@ -141,18 +138,10 @@ impl Check {
         self.parts.iter().any(|part| part.is_closing)
     }
 
-    /// Whether it has failed, and the last result was [`Outcome::NoProxy`].
-    pub(crate) fn misses_proxy(&self) -> bool {
-        self.parts.iter().any(|part| part.misses_proxy && part.counter < self.config.rise)
-    }
-
-    pub(crate) fn is_of_nginx(&self) -> bool {
-        self.config.subjects.contains(&Subject::Nginx)
-    }
-
-    /// The services that the last result has found gone.
-    pub(crate) fn outage(&self) -> Option<&Outage> {
-        self.parts.iter().find_map(|part| part.outage.as_ref())
+    /// Whether a failure means that a known server does not run.
+    pub(crate) fn misses_server(&self) -> bool {
+        self.config.subjects.contains(&Subject::ServerProcess)
+            || self.parts.iter().any(|part| part.misses_server)
     }
 
     pub(crate) fn has_part(&self, part: &str) -> bool {
@@ -260,7 +249,7 @@ impl Check {
 
     /// Whether it is a script or the like that only changes the priority. Its failure alone says nothing about the service.
     pub(crate) fn is_side_task(&self, weight: Option<i16>, reverse: Option<bool>) -> bool {
-        self.config.subjects.iter().all(|subject| *subject == Subject::Other)
+        self.config.subjects.iter().all(|subject| matches!(subject, Subject::Other | Subject::ServerProcess))
             && self.effect_as(weight, reverse, Trust::Nothing) != Effect::Ineligible
     }
 
@@ -384,15 +373,11 @@ impl Part {
     fn report(&mut self, outcome: &Outcome, config: &CheckConfig) {
         self.has_result = true;
         self.is_closing = matches!(outcome, Outcome::Closing(_));
-        self.misses_proxy = matches!(outcome, Outcome::NoProxy(_));
-        self.outage = match outcome {
-            Outcome::Outage(_, outage) => Some(outage.clone()),
-            _ => None,
-        };
+        self.misses_server = matches!(outcome, Outcome::NoServer(_));
         self.is_presumed &= outcome.degree().is_some() && !config.reverse;
         (self.degree, self.doubts) = match outcome {
             Outcome::BadPage(_) => (Some(Degree::Page), config.fall.saturating_sub(1)),
-            Outcome::Fail(_) | Outcome::NoProxy(_) if self.doubts > 0 => (self.degree, self.doubts - 1),
+            Outcome::Fail(_) if self.doubts > 0 => (self.degree, self.doubts - 1),
             _ => (outcome.degree().or(self.degree), 0),
         };
 
@@ -404,8 +389,7 @@ impl Part {
             Outcome::Saturated(text) => Some(Message { health: Health::Saturated, text: text.clone() }),
             Outcome::Fail(text)
             | Outcome::BadPage(text)
-            | Outcome::Outage(text, _)
-            | Outcome::NoProxy(text)
+            | Outcome::NoServer(text)
             | Outcome::Unanswered(text, _)
             | Outcome::Certain(text)
             | Outcome::Closing(text) => Some(Message { health: Health::Failed, text: text.clone() }),

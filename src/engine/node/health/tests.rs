@@ -246,7 +246,7 @@ fn service_answers_if_its_test_outweighs_those_that_fail() {
         health.report("nginx", "a", &Outcome::Pass);
         health.report("nginx", "b", &outcome('f'));
         assert_eq!(
-            health.shows_answers(VipId(1), None, Trust::Nothing),
+            health.has_only_flaws(None, Trust::Nothing, PortEvidence::Missing),
             answers,
             "{passing:?} passes, {failing:?} fails"
         );
@@ -262,11 +262,11 @@ fn script_without_a_weight_outweighs_a_port_with_a_weight_also_during_a_restart(
     let mut health = CheckSet::new(&[check("nginx", Subject::Other, 0), check("cache", Subject::Port, 20)]);
 
     health.report("cache", "", &Outcome::Fail("connection refused".into()));
-    assert!(!health.shows_answers(VipId(1), None, Trust::Nothing));
-    assert!(health.shows_answers(VipId(1), None, Trust::All));
+    assert!(!health.has_only_flaws(None, Trust::Nothing, PortEvidence::Missing));
+    assert!(health.has_only_flaws(None, Trust::All, PortEvidence::Missing));
 
     health.report("nginx", "", &Outcome::Pass);
-    assert!(health.shows_answers(VipId(1), None, Trust::Nothing));
+    assert!(health.has_only_flaws(None, Trust::Nothing, PortEvidence::Missing));
 }
 
 #[test]
@@ -288,11 +288,11 @@ fn script_with_a_weight_is_a_flaw_unless_another_check_shows_a_dead_service() {
                 check("other", subject, other_weight),
             ]);
             health.report("side", "", &outcome('f'));
-            assert!(health.shows_answers(VipId(1), None, Trust::Nothing), "{weight}");
+            assert!(health.has_only_flaws(None, Trust::Nothing, PortEvidence::Missing), "{weight}");
 
             health.report("other", "", &outcome('f'));
             assert_eq!(
-                health.shows_answers(VipId(1), None, Trust::Nothing),
+                health.has_only_flaws(None, Trust::Nothing, PortEvidence::Missing),
                 answers,
                 "{subject:?} with {other_weight}"
             );
@@ -319,7 +319,7 @@ fn minor_check_is_only_a_flaw_unless_it_tests_nginx() {
         health.report("web", "", &Outcome::Pass);
         health.report("side", "", &outcome('f'));
         assert_eq!(
-            health.shows_answers(VipId(1), None, Trust::Nothing),
+            health.has_only_flaws(None, Trust::Nothing, PortEvidence::Missing),
             answers,
             "{subject:?} with {weight}"
         );
@@ -327,17 +327,17 @@ fn minor_check_is_only_a_flaw_unless_it_tests_nginx() {
 }
 
 #[test]
-fn nginx_overrules_a_closed_port_unless_it_may_be_an_application() {
-    for weight in [0, -20] {
-        let nginx = CheckConfig { subjects: vec![Subject::Nginx], ..check(1, 1, 0) };
-        let page = CheckConfig { subjects: vec![Subject::Port], ..CheckConfig::new("page", 1, 1, weight) };
-        let mut health = CheckSet::new(&[nginx, page]);
-        health.report("nginx", "", &Outcome::Pass);
-
-        health.report("page", "", &Outcome::Fail("refused".into()));
-        assert!(health.shows_answers(VipId(1), None, Trust::Nothing));
-        health.report("page", "", &Outcome::NoProxy("refused".into()));
-        assert!(!health.shows_answers(VipId(1), None, Trust::Nothing));
+fn ports_grade_a_failed_script_or_process_and_names_only_do_without_them() {
+    use PortEvidence::{Closed, Missing, Open};
+    for (subject, outcome, flaws) in [
+        (Subject::Other, Outcome::Fail("exit code 1".into()), [true, true, false]),
+        (Subject::Other, Outcome::NoServer("exit code 1".into()), [false, true, false]),
+        (Subject::ServerProcess, Outcome::Fail("0 processes".into()), [false, true, false]),
+    ] {
+        let mut health = CheckSet::new(&[CheckConfig { subjects: vec![subject], ..check(1, 1, 2) }]);
+        health.report("nginx", "", &outcome);
+        let found = [Missing, Open, Closed].map(|ports| health.has_only_flaws(None, Trust::Nothing, ports));
+        assert_eq!(found, flaws, "{outcome:?}");
     }
 }
 

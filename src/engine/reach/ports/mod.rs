@@ -6,7 +6,9 @@
 //! result that any node reports for each port, so one node with a problem of its own blames no other.
 
 mod dead_ports;
+pub(crate) mod pace;
 mod subnets;
+pub(crate) mod trial;
 mod used;
 
 use crate::interface::reach::PortTarget;
@@ -14,12 +16,13 @@ use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::reach::{Access, PortTest, Reach};
 use ipnet::IpNet;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use trial::{Proof, Trial};
 
-/// Interval at which a node connects to another node, or to its VIP.
+/// Interval at which a node tests another node, or its VIP. While all is well, most of these tests make no connection.
 pub(crate) const TRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The same after a failure.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -38,6 +41,10 @@ pub(crate) struct Ports {
     pub is_watching: bool,
     /// By node and socket. Those of this node say whether it reaches any host.
     tests: BTreeMap<NodeId, BTreeMap<SocketAddr, Test>>,
+    pub pace: pace::Pace,
+    pub trial: Trial,
+    /// The nodes that wait for a test of their ports, each with the time of its request.
+    pub askers: BTreeMap<NodeId, Instant>,
     pub table: PortTable,
     pub used: used::UsedPorts,
     pub dead: dead_ports::DeadPorts,
@@ -51,13 +58,16 @@ struct Test {
     access: Option<Access>,
     /// Number of worse results in a row.
     failures: u32,
-    /// When the last attempt was accepted. `None`: it was not.
-    accepted_at: Option<Instant>,
+    /// When the last attempt has passed. `None`: it has not.
+    passed_at: Option<Instant>,
+    /// Since when the attempts fail.
+    failed_since: Option<Instant>,
 }
 
 impl Test {
     fn note(&mut self, access: Access, now: Instant) {
-        self.accepted_at = (access == Access::Accepted).then_some(now);
+        self.passed_at = access.is_open().then_some(now);
+        self.failed_since = if access.is_open() { None } else { self.failed_since.or(Some(now)) };
 
         self.failures += 1;
         let is_worse = access.is_worse_than(self.access.unwrap_or(Access::Accepted));
@@ -74,9 +84,24 @@ impl Ports {
         Some(self.next).filter(|next| self.is_watching && now < *next)
     }
 
-    /// Makes the next tests due soon. The delay lets several causes share them.
+    /// Makes the next tests due soon, with connections. The delay lets several causes share them.
     pub(crate) fn hurry(&mut self, now: Instant) {
         self.next = self.next.min(now + HURRY_DELAY);
+        self.pace.connect_to_all();
+    }
+
+    /// Tests all targets now, for an operator's command. `tester`: the node that was asked to test this one.
+    pub(crate) fn begin_trial(&mut self, tester: Option<NodeId>, now: Instant) {
+        self.trial = Trial::new(tester, now);
+        self.next = now;
+        self.pace.connect_to_all();
+    }
+
+    /// Processes [`Message::TestMe`](haclusterd_proto::cluster::Message::TestMe).
+    pub(crate) fn test_for(&mut self, asker: NodeId, now: Instant) {
+        self.askers.insert(asker, now);
+        self.next = now;
+        self.pace.connect_to_all();
     }
 
     /// Forgets the results about a node that has started again or was absent.
@@ -110,7 +135,7 @@ impl Ports {
         {
             for (socket, test) in self.tests.values_mut().flatten() {
                 if net.contains(&socket.ip()) {
-                    test.accepted_at = None;
+                    test.passed_at = None;
                 }
             }
         }
@@ -126,22 +151,43 @@ impl Ports {
         }
     }
 
-    /// Notes a test that changes no result, because the node's service is known to be down.
-    pub(crate) fn note_expected_refusal(&mut self, refused: &PortTest) {
-        if let Some(test) = self.tests.get_mut(&refused.node).and_then(|all| all.get_mut(&refused.socket)) {
-            test.accepted_at = None;
-        }
+    /// T7: whether the target needs a connection in each round, because a test of any node has failed, or this node has made none.
+    pub(crate) fn is_in_doubt(&self, target: &PortTarget) -> bool {
+        let has_passed =
+            |port| self.test_of(target.node, target.address, port).is_some_and(|it| it.passed_at.is_some());
+        self.table.doubted.contains(&target.node)
+            || !has_passed(0)
+            || !target.ports.iter().all(|(port, _)| has_passed(*port))
     }
 
-    /// The node's sockets that have accepted this node's last test.
-    pub(crate) fn accepting(&self, node: NodeId) -> impl Iterator<Item = SocketAddr> {
-        let all = self.tests.get(&node).into_iter().flatten();
-        all.filter(|(_, test)| test.accepted_at.is_some()).map(|(socket, _)| *socket)
+    /// Whether the node has passed this node's tests since then, at those of these ports that count as open.
+    pub(crate) fn proof<'a>(
+        &self,
+        node: NodeId,
+        ports: impl IntoIterator<Item = &'a Port>,
+        since: Instant,
+        now: Instant,
+    ) -> Proof {
+        let mut proof = Proof::Passed;
+        for port in ports.into_iter().filter(|port| port.port > 0 && port.access.is_open()) {
+            let Some(test) = self.test_of(node, port.net.addr(), port.port) else { continue };
+            if test.failed_since.is_some_and(|at| trial::is_recent(at, now)) {
+                return Proof::Failed;
+            }
+            if test.passed_at < Some(since) {
+                proof = Proof::Pending;
+            }
+        }
+        proof
+    }
+
+    fn test_of(&self, node: NodeId, address: IpAddr, port: u16) -> Option<&Test> {
+        self.tests.get(&node)?.get(&SocketAddr::new(address, port))
     }
 
     /// When this address of the node has answered this node's last test. `None`: it has not.
     pub(crate) fn reached_at(&self, node: NodeId, address: IpAddr) -> Option<Instant> {
-        self.tests.get(&node)?.get(&SocketAddr::new(address, 0))?.accepted_at
+        self.test_of(node, address, 0)?.passed_at
     }
 
     /// Whether this host has made any test in the subnet of this address. On a tunnel, it cannot.
@@ -178,6 +224,8 @@ pub(crate) struct PortTable {
     of_nodes: BTreeMap<NodeId, Vec<Port>>,
     /// The best result of all nodes, by subnet and port.
     best: BTreeMap<(IpNet, u16), Access>,
+    /// The nodes of which any node reports a closed port.
+    pub doubted: BTreeSet<NodeId>,
     /// The addresses of other nodes from which this one gets no answer, whatever others get.
     pub silent_here: Vec<IpAddr>,
     /// All known addresses of nodes.
@@ -214,6 +262,7 @@ impl PortTable {
     ) -> PortTable {
         // What a node says about itself only counts if no other one has tested it.
         let mut found: BTreeMap<(NodeId, IpNet, u16), (bool, Access)> = BTreeMap::new();
+        let mut doubted = BTreeSet::new();
         for (observer, report) in reports {
             addresses.extend(report.addresses.iter().map(|(addr, _)| *addr));
             for test in report.tests.iter().filter(|test| may_own(test.node)) {
@@ -221,6 +270,10 @@ impl PortTable {
                 let Some(net) = subnets(&tested.addresses).find(|net| net.addr() == test.socket.ip()) else {
                     continue;
                 };
+                if test.socket.port() > 0 && !test.access.is_open() {
+                    doubted.insert(test.node);
+                }
+
                 let result = (*observer != test.node, test.access);
                 let best = found.entry((test.node, net, test.socket.port())).or_insert(result);
                 *best = result.max(*best);
@@ -231,7 +284,8 @@ impl PortTable {
         let own = reports.get(&me).into_iter().flat_map(|report| &report.tests);
         let silent = own.filter(|test| test.node != me && test.access == Access::Silent);
         let silent_here = silent.map(|test| test.socket.ip()).collect();
-        let mut table = PortTable { addresses: addresses.into(), silent_here, ..PortTable::default() };
+        let mut table =
+            PortTable { addresses: addresses.into(), silent_here, doubted, ..PortTable::default() };
         for ((node, net, port), (_, access)) in found {
             let port = Port { net, port, access };
             let best = table.best.entry(port.key()).or_insert(access);

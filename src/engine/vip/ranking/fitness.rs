@@ -64,6 +64,7 @@ impl<'a> Fitness<'a> {
             of_standing: self.severity(node, standing),
             blockage: self.blockage(node),
             cloud_refuses: self.cloud.obstacle(node, self.view).is_some(),
+            lacks: self.view.of(node).lacks(self.config.id).count(),
         }
     }
 
@@ -107,32 +108,15 @@ impl<'a> Fitness<'a> {
             && self.checks.placement_exclusion().is_none()
     }
 
-    /// Whether this node passes its checks and port tests, while the owner's service is dead and no other node would serve.
-    pub(crate) fn is_only_server(&self) -> bool {
-        if !self.is_served_well() || !self.reachability.are_own_ports_open(&self.ports(), self.view) {
-            return false;
-        }
-        // A check can fail while the owner serves, as one of the gateway does.
-        if self.reachability.owner_may_answer(&self.facts, self.view) {
-            return false;
-        }
-
-        for peer in self.view.peers().filter(|peer| peer.is_present()) {
-            let Some(bid) = self.bids.of(peer) else { continue };
-            let is_owner = bid.holds.is_some();
-            let service = self.health(peer.node(), is_owner).service();
-
-            let would_serve = bid.ready && bid.priority.is_some() && service <= Service::Impaired;
-            if would_serve || (is_owner && service != Service::Dead) {
-                return false;
-            }
-        }
-        true
+    /// T6: whether the VIP has no owner or a dead one, while this node's ports pass the tests.
+    pub(crate) fn may_replace_dead_owner(&self) -> bool {
+        let is_dead = |(owner, _)| self.health(owner, true).checks == Service::Dead;
+        self.facts.owning_peer(self.view).is_none_or(is_dead) && self.ports().are_own_open()
     }
 
     // Ports and links.
 
-    pub(super) fn ports(&self) -> VipPorts<'a> {
+    pub(crate) fn ports(&self) -> VipPorts<'a> {
         VipPorts::new(self.config, self.view)
     }
 
@@ -157,11 +141,34 @@ impl<'a> Fitness<'a> {
         if self.ports().is_any_closed(node) && !self.is_claimed_by(node) {
             blockage = self.reachability.blockage(node, &self.facts, self.view);
         }
+        if blockage.is_none() && self.was_unreachable(node) {
+            blockage = Some(Blockage::WasUnreachable);
+        }
         if blockage.is_none() && self.has_link_down(node) {
             blockage = Some(Blockage::Link);
         }
 
         blockage.filter(|_| !self.is_just_moved_to(node))
+    }
+
+    fn was_unreachable(&self, node: NodeId) -> bool {
+        if node == self.view.me() {
+            self.reachability.was_unreachable(self.view.now)
+        } else {
+            self.view.of(node).ports(self.config.id).is_some_and(|state| state.was_unreachable)
+        }
+    }
+
+    /// Whether only the node's ports or links speak against it, which may be outdated news.
+    pub(crate) fn may_open_soon(&self, node: NodeId) -> bool {
+        let passes_checks = self.view.of(node).worst_degree(self.config.tracks()).is_none();
+        self.blockage(node).is_some() || (passes_checks && self.closed_ports(node).is_some())
+    }
+
+    /// Why the node's closed ports count against it. `None`: they do not.
+    pub(crate) fn closed_ports(&self, node: NodeId) -> Option<Ineligible> {
+        let ports: Vec<u16> = self.view.of(node).lacks(self.config.id).collect();
+        (!ports.is_empty()).then_some(Ineligible::ClosedPorts(ports))
     }
 
     /// The priority that operators are shown. A blocked or blind node advertises 1 instead.
@@ -198,7 +205,7 @@ impl<'a> Fitness<'a> {
     /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
     pub(crate) fn expects_no_open_port(&self, node: NodeId) -> bool {
         let is_down = self.severity(node, self.standing(node)) == Some(Severity::WORST);
-        !self.ports().has_service()
+        !self.config.ports.are_binding
             || (is_down && !self.view.of(node).answers_anyway(self.config.id, self.config.tracks()))
     }
 

@@ -17,6 +17,8 @@ pub(crate) struct Health {
     pub of_standing: Option<Severity>,
     pub blockage: Option<Blockage>,
     pub cloud_refuses: bool,
+    /// S2: the number of the VIP's ports on which it does not listen.
+    pub lacks: usize,
 }
 
 impl Default for Health {
@@ -27,6 +29,7 @@ impl Default for Health {
             of_standing: None,
             blockage: None,
             cloud_refuses: false,
+            lacks: 0,
         }
     }
 }
@@ -73,9 +76,10 @@ impl Health {
         self.standing.failure.max(self.blockage.map(Blockage::degree))
     }
 
-    /// The same without hold-down, and without a failure that still lets the node serve.
+    /// The same without hold-down and lacks, and without a failure that still lets the node serve.
     pub(super) fn excused(mut self) -> Health {
         self.standing.is_held_down = false;
+        self.lacks = 0;
         if self.group() == Service::Impaired {
             self.of_standing = None;
             self.blockage = None;
@@ -90,6 +94,9 @@ impl Health {
                 blockage.to_string()
             }
             _ if self.cloud_refuses => "the cloud would not move the VIP there".into(),
+            _ if self.service() == Service::Dead && self.lacks > 0 => {
+                "it listens on none of the VIP's ports".into()
+            }
             _ => "a check has failed, so it ranks below all healthy nodes and lesser failures".into(),
         }
     }

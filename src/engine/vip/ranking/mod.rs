@@ -21,6 +21,7 @@ pub(super) use memo::{Kept, Memo};
 pub(crate) use place::{Offer, Place};
 pub(super) use switchover::Switchover;
 
+use crate::node::health::PortEvidence;
 use crate::pair::Incumbent;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Bid;
@@ -78,23 +79,15 @@ impl Ranking {
         }
     }
 
-    /// G1: ranks this node as having a flaw if only a script shows its dead service, and a move may not help. Its hook may be
-    /// starting the service, or the same script fails on a node that cannot tell whether its own service is dead.
+    /// T4: ranks this node, the owner, as having a flaw while its program may be starting the service.
     fn excuse_own_outage(&mut self, fitness: &Fitness) {
         let Fitness { config, view, .. } = fitness;
-        if self.own.health.checks != Service::Dead {
+        if self.own.health.checks != Service::Dead || !view.node.listening.of(config.id).is_starting() {
             return;
         }
 
-        let is_excused = view.node.health.checks.has_only_flaws(
-            config.tracks(),
-            view.node.trust(view.now),
-            |script, outage| {
-                let mut flawed = self.rivals().filter(|rival| rival.health.checks == Service::Impaired);
-                let is_shared = flawed.any(|rival| view.of(rival.node).failed_check(script).is_some());
-                outage.dead.contains(&config.id) && !is_shared
-            },
-        );
+        let trust = view.node.trust(view.now);
+        let is_excused = view.node.health.checks.has_only_flaws(config.tracks(), trust, PortEvidence::Open);
         if is_excused && let Some(at) = self.own_rank() {
             self.own.health.checks = Service::Impaired;
             self.places[at] = self.own;

@@ -168,6 +168,8 @@ impl Ranking {
             OwnerReason::RivalRefused(priority, name)
         } else if best.health.standing.is_held_down && !own.health.standing.is_held_down {
             OwnerReason::RivalHeldDown(priority, name)
+        } else if best.health.lacks > own.health.lacks {
+            OwnerReason::RivalLacksPort(priority, name)
         } else if is_healthy && let Some(reason) = preference_reason(own, best, fitness) {
             reason
         } else if best.priority() > priority || !is_healthy {

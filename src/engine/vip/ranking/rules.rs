@@ -29,6 +29,7 @@ const RULES: &[Rule] = &[
         penalty: |it, _| it.health.standing.is_held_down.into(),
         reason: |_| "it is in hold-down after repeated failures".into(),
     },
+    Rule { penalty: |it, _| it.health.lacks as u64, reason: |_| "it lacks more of the VIP's ports".into() },
     Rule {
         penalty: |it, _| (!it.keeps_vip).into(),
         reason: |_| "the owner keeps the VIP (preempt = false)".into(),

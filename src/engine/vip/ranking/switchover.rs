@@ -2,7 +2,8 @@
 
 use super::{Fitness, Place, Ranking, Severity};
 use crate::node::history::History;
-use crate::text::reason::{Handover, number};
+use crate::reach::ports::trial::Proof;
+use crate::text::reason::{Blockage, Handover, Ineligible, number};
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;
@@ -99,16 +100,6 @@ impl<'a> Switchover<'a> {
         self.answering().any(|rival| reachability.may_help(rival.node, facts, view))
     }
 
-    /// Whether another node accepts the VIP, and has a service that answers.
-    pub(crate) fn has_answering_host(&self) -> bool {
-        self.answering().next().is_some()
-    }
-
-    /// Whether another node could own the VIP at once, whatever its checks say.
-    pub(crate) fn has_ready_host(&self) -> bool {
-        self.rivals().any(|rival| rival.bid.is_ready)
-    }
-
     fn answering(&self) -> impl Iterator<Item = &Place> {
         self.rivals().filter(|rival| rival.health.is_sound() || rival.health.group() == Service::Impaired)
     }
@@ -156,17 +147,29 @@ impl<'a> Switchover<'a> {
             return Some(since);
         }
 
+        if self.ranking.place(target).is_some_and(|place| place.health.lacks < own.health.lacks) {
+            return Some(since);
+        }
+
         let view = self.fitness.view;
         let ports = self.fitness.ports();
         let mut delay = self.fitness.config.preempt_delay;
-        if ports.is_untested(target) {
+        // T7: the last connection to the target may be 15 s old.
+        if ports.is_untested(target) || (!self.has_problem() && ports.proof(target, since) != Proof::Passed) {
             delay = delay.max(MAX_TEST_TIME);
         }
 
-        // G9: its process runs, but may not listen yet.
+        // G9: its process runs, but may not listen yet. With binding ports, it says so itself.
         let config = self.fitness.config;
+        let own_ports = view.node.listening.of(config.id);
+        let shows_ports = own_ports.binds()
+            && view
+                .of(target)
+                .ports(config.id)
+                .is_some_and(|theirs| theirs.needed == own_ports.state().needed);
         let started_at = if config.starts_with_daemon { view.of(target).started_at() } else { None };
         if !config.start_time.is_zero()
+            && !shows_ports
             && !self.has_problem()
             && let Some(at) = view.of(target).recovered_at(config.tracks(), since).max(started_at)
         {
@@ -205,7 +208,7 @@ impl<'a> Switchover<'a> {
 
     /// Why this node hands the VIP over to `target`.
     pub(crate) fn reason(&self, target: NodeId) -> Handover {
-        let Fitness { config, view, checks, .. } = self.fitness;
+        let Fitness { view, checks, .. } = self.fitness;
         let own = self.ranking.own();
         let node = view.name_of(target);
         let Some(better) = self.ranking.place(target) else { return Handover::Outranked(node) };
@@ -215,8 +218,14 @@ impl<'a> Switchover<'a> {
             Handover::Moved(node)
         } else if let Some(why) = &self.fitness.facts.link_down {
             Handover::Ineligible(why.clone())
+        } else if own.health.blockage == Some(Blockage::WasUnreachable) && !checks.has_failed() {
+            Handover::Ineligible(Ineligible::WasUnreachable)
         } else if !own.health.is_sound() {
-            Handover::Ineligible(view.node.health.why_unhealthy(config.tracks()))
+            Handover::Ineligible(checks.why_unhealthy())
+        } else if let Some(why) = self.fitness.closed_ports(own.node)
+            && better.health.lacks < own.health.lacks
+        {
+            Handover::Ineligible(why)
         } else if own.health.cloud_refuses {
             Handover::CloudRefuses
         } else if better.preference < own.preference {

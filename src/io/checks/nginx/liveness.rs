@@ -339,7 +339,7 @@ mod tests {
 
     fn sample(worker: u32, waiting: u32) -> Sample {
         let active = |pid| Process { pid, state: State::Active, cpu_time: None, writes: Some(0) };
-        let listener = Listener { address: ([192, 0, 2, 1], 80).into(), inode: 1, waiting, is_full: false };
+        let listener = Listener { inode: 1, waiting, ..Listener::at(([192, 0, 2, 1], 80).into()) };
         Sample { master: active(1), workers: vec![active(worker)], listeners: Some(vec![listener]) }
     }
 

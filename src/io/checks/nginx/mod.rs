@@ -74,10 +74,6 @@ type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
 pub(crate) struct Shared {
     /// The operator has run `clear-failures` since the last test.
     is_cleared: AtomicBool,
-    /// The master that was found last [is a guess](running::Master::is_guess), and has no other published port either.
-    is_unpublished: AtomicBool,
-    /// See [`Plan::endpoints`].
-    endpoints: Mutex<Vec<SocketAddr>>,
     /// Where the `http` block listens, by the last configuration that could be read. An nginx that stops still has its connections.
     http_sockets: Mutex<Vec<SocketAddr>>,
     /// `None`: nginx has not run yet, or has a network of its own.
@@ -91,20 +87,12 @@ impl Shared {
         self.is_cleared.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_unpublished(&self) -> bool {
-        self.is_unpublished.load(Ordering::Relaxed)
-    }
-
     pub(super) fn offer(&self) -> Option<Offer> {
         locked(&self.offer).clone()
     }
 
     pub(super) fn http_sockets(&self) -> Vec<SocketAddr> {
         locked(&self.http_sockets).clone()
-    }
-
-    pub(super) fn endpoints(&self) -> Vec<SocketAddr> {
-        locked(&self.endpoints).clone()
     }
 }
 
@@ -121,7 +109,7 @@ pub(super) async fn watch(
     shared: Arc<Shared>,
     report: ReportPart,
 ) {
-    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips, shared.clone());
+    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips);
     let mut state = inspector.inspect(&nginx).await;
     let mut survey = Survey::new(shared.clone());
     survey.follow(&state);
@@ -135,7 +123,6 @@ pub(super) async fn watch(
     });
     loop {
         let plan = Plan::new(&nginx, &state);
-        locked(&shared.endpoints).clone_from(&plan.endpoints);
         let _parts = start(&check, &nginx, &plan, &shared, &report);
         let mut planned_for = state.pid();
         loop {
@@ -144,6 +131,9 @@ pub(super) async fn watch(
             survey.follow(&state);
             if state.master.as_ref().is_err_and(|why| why == running::NOT_PUBLISHED) && planned_for.is_some()
             {
+                break;
+            }
+            if state.is_unclear() != plan.is_unclear {
                 break;
             }
             // If the configuration has become invalid, nginx still runs with the last valid one.
@@ -173,6 +163,11 @@ impl NginxState {
     fn pid(&self) -> Option<u32> {
         self.master.as_ref().ok().map(|master| master.pid)
     }
+
+    /// See [`running::SEVERAL_BEHIND_PORT`].
+    fn is_unclear(&self) -> bool {
+        self.master.as_ref().is_err_and(|why| why == running::SEVERAL_BEHIND_PORT)
+    }
 }
 
 /// Reads nginx's processes and configuration. Reading other processes in `/proc` can hang, as `ps` does, so threads do it.
@@ -190,13 +185,10 @@ struct NginxInspector {
 }
 
 impl NginxInspector {
-    fn new(pid_file: Option<PathBuf>, vips: Arc<[IpAddr]>, shared: Arc<Shared>) -> NginxInspector {
+    fn new(pid_file: Option<PathBuf>, vips: Arc<[IpAddr]>) -> NginxInspector {
         let mut finder = running::Finder::default();
         let find_master = move |seen_at, result: &UnboundedSender<_>| {
-            let found = finder.find(pid_file.as_deref(), &vips, seen_at);
-            let is_unpublished = found.as_ref().is_ok_and(|master| master.is_guess && !master.has_other_port);
-            shared.is_unpublished.store(is_unpublished && pid_file.is_none(), Ordering::Relaxed);
-            let _ = result.send(found);
+            let _ = result.send(finder.find(pid_file.as_deref(), &vips, seen_at));
         };
         let find_workers = |master: Source, result: &UnboundedSender<_>| {
             let _ = result.send(limit::worker_pids(&master));
@@ -317,9 +309,16 @@ fn start(
         restarting: restarting_sender,
         report: report.clone(),
     };
-    parts.spawn(process.run());
-    let answers = Answers::new(check, plan, page, shared.clone());
-    parts.spawn(answers.run(restarting, report.clone()));
+    if plan.is_unclear {
+        parts.spawn(report_constant(check.clone(), PROCESS, Outcome::Pass, report.clone()));
+    } else {
+        parts.spawn(process.run());
+    }
+    if plan.is_unclear && page.is_none() {
+        parts.spawn(report_constant(check.clone(), HTTP, Outcome::Pass, report.clone()));
+    } else {
+        parts.spawn(Answers::new(check, plan, page, shared.clone()).run(restarting, report.clone()));
+    }
     if !nginx.mounts.is_empty() {
         let required = Requirements { mounts: nginx.mounts.clone(), ..Requirements::default() };
         parts.spawn(watch_disks(check.clone(), MOUNTS, required, report.clone()));

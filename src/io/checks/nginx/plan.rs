@@ -21,6 +21,8 @@ pub(super) struct Plan {
     pub serves_nothing: bool,
     /// Why no nginx was found. `None`: it was found.
     pub missing: Option<String>,
+    /// Several nginx run, so only the ports show whether clients are served.
+    pub is_unclear: bool,
     pub stub_status: Option<Http>,
     pub limits: Limits,
     pub logs: Requirements,
@@ -41,6 +43,7 @@ impl Plan {
             endpoints: endpoints.unwrap_or_default(),
             serves_nothing: info.is_some_and(|info| !info.has_server),
             missing: state.master.as_ref().err().cloned(),
+            is_unclear: state.is_unclear(),
             stub_status: nginx.stub_status.clone().map(|url| default_request(url, nginx.certificate_warning)),
             limits: Limits {
                 master: match (pid_file, master) {

@@ -23,6 +23,8 @@ pub(super) const USUAL_PID_FILE: &str = "/run/nginx.pid";
 const SERVICE_FILES: [&str; 2] =
     ["/run/systemd/system", "/etc/systemd/system/multi-user.target.wants/nginx.service"];
 pub(super) const NOT_RUNNING: &str = "nginx is not running";
+/// That is no failure, because the VIP's ports show whether the right one works.
+pub(super) const SEVERAL_BEHIND_PORT: &str = "several nginx are running, and a web port is open";
 /// The master that was found last still runs, but has turned out to be another nginx.
 pub(super) const NOT_PUBLISHED: &str = "the nginx with the published port is not running";
 
@@ -129,7 +131,7 @@ impl Finder {
         let (best, later): (Vec<Master>, Vec<Master>) =
             masters.into_iter().partition(|master| master.place == place);
 
-        let mut found = self.choose(best, usual)?;
+        let mut found = self.choose(best, usual, vips)?;
         found.is_guess &= !self.published.contains(&found.pid);
         self.is_last_a_guess = found.is_guess;
         self.unrelated.extend(later.iter().map(|master| master.pid));
@@ -229,13 +231,22 @@ impl Finder {
     }
 
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
-    fn choose(&self, mut masters: Vec<Master>, usual: Option<u32>) -> Result<Master, String> {
+    fn choose(
+        &self,
+        mut masters: Vec<Master>,
+        usual: Option<u32>,
+        vips: &[IpAddr],
+    ) -> Result<Master, String> {
         let preferences: [&dyn Fn(u32) -> bool; 3] =
             [&|pid| Some(pid) == self.last, &|pid| Some(pid) == usual, &listens_on_web_port];
         for is_preferred in preferences {
             if masters.len() > 1 && masters.iter().any(|master| is_preferred(master.pid)) {
                 masters.retain(|master| is_preferred(master.pid));
             }
+        }
+
+        if masters.len() > 1 && !web_ports(vips).is_empty() {
+            return Err(SEVERAL_BEHIND_PORT.into());
         }
 
         let remedy = if masters.iter().all(|master| master.place >= Place::Container) {

@@ -6,7 +6,7 @@ use super::migration::{self, Record};
 use super::removals::Removal;
 use super::{
     ALERTS, APPLIED, Alerts, COPIES, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OUTAGES,
-    OWNERS, PEERS, Peers, REMOVALS, StateError, TERM, TOKENS, UNCHANGED, UNREADABLE, format,
+    OWNERS, PEERS, PORTS, Peers, REMOVALS, StateError, TERM, TOKENS, UNCHANGED, UNREADABLE, format,
 };
 use crate::config::Copies;
 use crate::io::api::events;
@@ -53,6 +53,9 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
         HOOKS => (format::load::<Vec<HookRecord>>(path).map(drop), "all hooks run once more"),
         TOKENS => (format::load::<Vec<TokenRecord>>(path).map(drop), "its join tokens are not valid"),
         MOVES => (format::load::<Vec<super::moves::Stored>>(path).map(drop), "moves to this node have ended"),
+        PORTS => {
+            (format::load::<Vec<super::ports::Stored>>(path).map(drop), "the owners show the VIPs' ports")
+        }
         OWNERS => (format::load::<Vec<OwnerChange>>(path).map(drop), "the other nodes send their history"),
         OUTAGES => (format::load::<Vec<Note>>(path).map(drop), "the other nodes send their outages"),
         ALERTS => (format::load::<Alerts>(path).map(drop), "an alert may be sent once more"),
@@ -84,6 +87,7 @@ pub(crate) fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
         COPIES,
         UNCHANGED,
         REMOVALS,
+        PORTS,
         OWNERS,
         OUTAGES,
         ALERTS,

@@ -25,7 +25,7 @@ struct Released {
 
 impl Released {
     fn new(facts: Place) -> Released {
-        let Health { checks, standing, of_standing, blockage, cloud_refuses } = facts.health;
+        let Health { checks, standing, of_standing, blockage, cloud_refuses, .. } = facts.health;
         let of_ports = blockage.map(|why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page });
         let severity = of_standing.max(of_ports);
 
@@ -110,7 +110,8 @@ prop_compose! {
     ) -> Health {
         let severity = |degree| if has_details { Severity { is_fatal: is_last_resort, degree } } else { Severity::WORST };
         let standing = Standing { failure, is_last_resort, is_held_down };
-        Health { checks, standing, of_standing: failure.map(severity), blockage, cloud_refuses }
+        // Beside a node of 0.6.0, no port counts as lacking.
+        Health { checks, standing, of_standing: failure.map(severity), blockage, cloud_refuses, lacks: 0 }
     }
 }
 

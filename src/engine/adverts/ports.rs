@@ -1,0 +1,227 @@
+//! Keeps [`Listening`](crate::node::listening::Listening) up to date, and exchanges the VIPs' ports with the other nodes.
+
+use crate::interface::KnownPorts;
+use crate::interface::checks::Track;
+use crate::interface::reach::{PortConfig, WEB_PORTS};
+use crate::node::listening::{OwnPorts, Situation, Source};
+use crate::reach::ports::TRY_INTERVAL;
+use crate::time::Instant;
+use crate::view::View;
+use crate::{Action, Engine};
+use haclusterd_proto::cluster::Message;
+use haclusterd_proto::ports::{PortReport, PortState};
+use haclusterd_proto::{Level, NodeId, VipId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+/// Each VIP makes the interval between two equal reports longer by this time.
+const INTERVAL_PER_VIP: Duration = Duration::from_millis(10);
+
+/// A VIP or a virtual router.
+struct Served<'a> {
+    id: VipId,
+    config: &'a PortConfig,
+    ips: &'a [IpAddr],
+    tracks: Option<&'a [Track]>,
+    is_owner: bool,
+    /// Its owner, if that is another node.
+    other_owner: Option<NodeId>,
+    /// VRRP decides on its owner.
+    is_router: bool,
+}
+
+impl Engine {
+    /// Whether [`Engine::update_listening`] has work that no input has announced.
+    pub(crate) fn is_listening_due(&self, now: Instant) -> bool {
+        let listening = &self.node.listening;
+        let mut own_routers = self.routers.iter().filter(|router| self.vips.get(router.id()).is_none());
+        listening.deadline.is_some_and(|at| at <= now)
+            || own_routers.any(|router| router.leads() != listening.of(router.id()).is_owner())
+    }
+
+    /// Derives the ports of all VIPs and virtual routers again, and makes the VIPs due for which that is news.
+    pub(crate) fn update_listening(&mut self, now: Instant) {
+        if self.node.listening.sockets.is_none() {
+            return;
+        }
+
+        let view = self.view(now);
+        let is_in_force = members(&view).all(|node| view.of(node).has_level(Level::PORTS));
+        let of_routers = PortConfig { candidates: WEB_PORTS.into(), ..PortConfig::default() };
+
+        let (mut all, mut deadline, mut changed) = (BTreeMap::new(), None, Vec::new());
+        for served in self.all_served(&of_routers) {
+            let before = self.node.listening.vips.get(&served.id);
+            let stored = || self.node.listening.stored.get(&served.id).cloned().unwrap_or_default();
+            let mut ports = before.cloned().unwrap_or_else(|| OwnPorts::resumed(stored()));
+
+            deadline = update(&mut ports, &served, is_in_force, &view).into_iter().chain(deadline).min();
+            if before != Some(&ports) {
+                changed.push(served.id);
+            }
+            all.insert(served.id, ports);
+        }
+
+        let listening = &mut self.node.listening;
+        (listening.vips, listening.deadline) = (all, deadline);
+        let has_new_level = std::mem::replace(&mut listening.is_in_force, is_in_force) != is_in_force;
+
+        let sockets = self.binding_sockets();
+        if sockets != self.node.host.sockets || has_new_level {
+            self.node.host.sockets = sockets;
+            self.vips.mark_all();
+            self.outbox.due.state_changed();
+        }
+        if !changed.is_empty() {
+            self.vips.mark(changed);
+            self.outbox.due.members_must_know_soon();
+        }
+        self.store_ports();
+    }
+
+    fn all_served<'a>(&'a self, of_routers: &'a PortConfig) -> Vec<Served<'a>> {
+        let mut all = Vec::new();
+        for vip in self.vips.iter() {
+            let config = vip.config();
+            all.push(Served {
+                id: config.id,
+                config: &config.ports,
+                ips: &config.ips,
+                tracks: config.tracks(),
+                is_owner: vip.held_term().is_some(),
+                other_owner: vip.owner_node().filter(|node| *node != self.me()),
+                is_router: vip.has_router(),
+            });
+        }
+
+        for router in self.routers.iter().filter(|router| self.vips.get(router.id()).is_none()) {
+            all.push(Served {
+                id: router.id(),
+                config: of_routers,
+                ips: router.addresses(),
+                tracks: router.tracks(),
+                is_owner: router.leads(),
+                other_owner: None,
+                is_router: true,
+            });
+        }
+        all
+    }
+
+    /// See [`Host::sockets`](crate::node::host::Host::sockets).
+    fn binding_sockets(&self) -> Vec<SocketAddr> {
+        let listening = &self.node.listening;
+        let (mut ports, mut ips) = (BTreeSet::<u16>::new(), BTreeSet::<IpAddr>::new());
+        for config in self.vips.iter().map(|vip| vip.config()).filter(|config| config.ports.are_binding) {
+            let needed = &listening.of(config.id).state().needed;
+            ports.extend(if needed.is_empty() { &config.ports.candidates } else { needed });
+            ips.extend(&config.ips);
+        }
+
+        let mut sockets = Vec::from_iter(listening.sockets.iter().flatten().copied());
+        sockets
+            .retain(|it| ports.contains(&it.port()) && (it.ip().is_unspecified() || ips.contains(&it.ip())));
+        sockets.sort_unstable_by_key(|socket| (!socket.ip().is_unspecified(), *socket));
+        sockets
+    }
+
+    /// The sockets for this node's record. Nodes below the level test them with whole connections, which only HTTP ignores.
+    pub(super) fn published_sockets(&self) -> Vec<SocketAddr> {
+        let mut sockets = self.node.host.sockets.clone();
+        sockets.retain(|socket| self.node.listening.is_in_force || socket.port() == WEB_PORTS[0]);
+        sockets
+    }
+
+    /// Each node stores the ports, so that it knows them at its next start before any other node runs.
+    fn store_ports(&mut self) {
+        let mut known = KnownPorts::new();
+        for (id, ports) in &self.node.listening.vips {
+            let are_written = self.vips.get(*id).is_some_and(|vip| vip.config().ports.are_written);
+            if !are_written && !ports.state().needed.is_empty() {
+                known.insert(*id, ports.state().needed.clone());
+            }
+        }
+
+        if known != self.node.listening.stored {
+            self.node.listening.stored = known.clone();
+            self.outbox.push(Action::StorePorts(known));
+        }
+    }
+
+    /// Sends this node's report to all members, if it has changed or must be repeated.
+    pub(super) fn send_ports(&mut self, now: Instant) {
+        if self.node.listening.sockets.is_none() || self.vips.is_empty() {
+            return;
+        }
+
+        let mut states = Vec::new();
+        for vip in self.vips.iter() {
+            let own = self.node.listening.of(vip.id()).state().clone();
+            let state = PortState { was_unreachable: vip.reachability.was_unreachable(now), ..own };
+            if state != PortState::default() {
+                states.push((vip.id(), state));
+            }
+        }
+        states.sort_unstable_by_key(|(vip, _)| *vip);
+        let report = PortReport(states);
+
+        let interval = TRY_INTERVAL + INTERVAL_PER_VIP * self.view(now).vip_factor();
+        let is_known = |(last, at): &(PortReport, Instant)| *last == report && now.since(*at) < interval;
+        if !self.node.listening.sent.as_ref().is_some_and(is_known) {
+            self.node.listening.sent = Some((report, now));
+            for to in self.election.listeners() {
+                self.repeat_ports(to);
+            }
+        }
+    }
+
+    /// Sends the last report to a node, if it has the level.
+    pub(crate) fn repeat_ports(&mut self, to: NodeId) {
+        if let Some((report, _)) = &self.node.listening.sent
+            && self.election.peers.get(to).is_some_and(|peer| peer.has_level(Level::PORTS))
+        {
+            self.outbox.send(to, Message::Ports(report.clone()));
+        }
+    }
+}
+
+/// The other nodes that have neither left nor been removed.
+fn members<'a>(view: &'a View) -> impl Iterator<Item = NodeId> + 'a {
+    let nodes = view.peers().filter(|peer| !peer.has_left()).map(|peer| peer.node());
+    nodes.filter(|node| !view.election.voters.is_removed(*node) && !view.election.is_replaced(*node))
+}
+
+/// See [`OwnPorts::update`].
+fn update(ports: &mut OwnPorts, served: &Served, is_in_force: bool, view: &View) -> Option<Instant> {
+    let node = view.node;
+    // Otherwise, each host only knows its own ports.
+    let is_shared = is_in_force && !served.is_router;
+    let published = served.other_owner.and_then(|owner| view.of(owner).last_ports(served.id));
+    let source = match published {
+        _ if served.is_owner || !is_shared => Source::ThisHost,
+        Some(state) => Source::Owner(&state.needed),
+        None => Source::Nobody,
+    };
+
+    let is_elsewhere = |port| is_shared && members(view).any(|other| may_have(other, served.id, port, view));
+    let situation = Situation {
+        config: served.config,
+        open: node.listening.open(&served.config.candidates, served.ips),
+        source,
+        is_owner: served.is_owner,
+        has_other_owner: served.other_owner.is_some() || (served.is_router && !served.is_owner),
+        binds: served.config.are_binding && is_shared && !view.is_witness(),
+        is_elsewhere: &is_elsewhere,
+        misses_server: node.health.checks.misses_server(served.tracks),
+        program_may_help: node.config.has_takeover_program
+            && node.health.checks.has_weighted_failure(served.tracks),
+    };
+    ports.update(situation, view.now)
+}
+
+/// S1: false once the node is known to serve the VIP without this port.
+fn may_have(node: NodeId, vip: VipId, port: u16, view: &View) -> bool {
+    let state = view.of(node).last_ports(vip);
+    !view.election.is_witness(node) && state.is_none_or(|it| it.open.is_empty() || it.open.contains(&port))
+}
