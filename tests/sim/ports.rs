@@ -1,4 +1,4 @@
-//! The listeners of the hosts say whether a VIP's service is there, whatever the checks have found (T1 to T4, S1 to S3).
+//! The listeners of the hosts say whether a VIP's service is there, whatever the checks have found (T1 to T4, L1 to L3).
 
 use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
@@ -163,7 +163,7 @@ fn hosts_may_change_their_ports_in_any_order() {
     }
 }
 
-/// S2, S3
+/// L2, L3
 #[test]
 fn backup_that_lacks_a_port_is_named_ranks_later_and_needs_force() {
     let mut site = site(one_vip(1, 3), BOTH, by_number);
@@ -184,7 +184,7 @@ fn backup_that_lacks_a_port_is_named_ranks_later_and_needs_force() {
     assert_eq!(site.owners(), [0, 1]);
 }
 
-/// S1
+/// L1
 #[test]
 fn vip_returns_from_a_last_resort_even_without_preemption() {
     let mut site = site(Plan { preempt: false, ..one_vip(1, 2) }, BOTH, by_number);
@@ -198,7 +198,7 @@ fn vip_returns_from_a_last_resort_even_without_preemption() {
     site.until_served_by(0, SECOND);
 }
 
-/// S1
+/// L1
 #[test]
 fn port_is_forgotten_once_no_member_has_it() {
     let mut site = site(Plan { preempt: false, ..one_vip(1, 2) }, BOTH, by_number);

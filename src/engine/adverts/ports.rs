@@ -220,7 +220,7 @@ fn update(ports: &mut OwnPorts, served: &Served, is_in_force: bool, view: &View)
     ports.update(situation, view.now)
 }
 
-/// S1: false once the node is known to serve the VIP without this port.
+/// L1: false once the node is known to serve the VIP without this port.
 fn may_have(node: NodeId, vip: VipId, port: u16, view: &View) -> bool {
     let state = view.of(node).last_ports(vip);
     !view.election.is_witness(node) && state.is_none_or(|it| it.open.is_empty() || it.open.contains(&port))

@@ -93,7 +93,7 @@ pub(crate) struct OwnPorts {
     state: PortState,
     binds: bool,
     is_owner: bool,
-    /// S1: the ports that this node lacked when it took the VIP, and still does.
+    /// L1: the ports that this node lacked when it took the VIP, and still does.
     inherited: BTreeSet<u16>,
     /// The service has been there since this node took the VIP, and no other node has taken it since. Otherwise, a dead
     /// owner would only have a flaw once it has released the VIP, and take it again.

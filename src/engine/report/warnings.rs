@@ -153,7 +153,7 @@ impl<'a> Warnings<'a> {
         all.into_iter().map(warning).collect()
     }
 
-    /// S3: a warning for the ports on which this node does not listen, unless a failed check or the verdict has the cause.
+    /// L3: a warning for the ports on which this node does not listen, unless a failed check or the verdict has the cause.
     fn listener_warnings(&self) -> Vec<Problem> {
         let view = self.view;
         let mut all: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();

@@ -161,7 +161,7 @@ impl Vip {
             notes.extend(VipPorts::new(&self.config, view).notes(owner));
         }
 
-        // S3: that only becomes a problem if it lasts.
+        // L3: that only becomes a problem if it lasts.
         for peer in view.active().filter(|peer| peer.grade(self.id()) == Grade::Lacking) {
             if Some(peer.node()) != self.ownership.node() && self.fitness(view).allows(peer.node()) {
                 let (node, ports) = (view.name_of(peer.node()), ports::in_words(peer.lacks(self.id())));

@@ -17,7 +17,7 @@ pub(crate) struct Health {
     pub of_standing: Option<Severity>,
     pub blockage: Option<Blockage>,
     pub cloud_refuses: bool,
-    /// S2: the number of the VIP's ports on which it does not listen.
+    /// L2: the number of the VIP's ports on which it does not listen.
     pub lacks: usize,
 }
 
