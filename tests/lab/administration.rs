@@ -126,16 +126,11 @@ fn commands_do_not_close_https_unless_they_are_forced() {
         }
         until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:443");
 
-        ends(&lab, 3, "move 10.0.0.100 lb2", 1, "would lose HTTPS");
-        ends(&lab, 3, "standby lb1", 1, "first run `haclusterd standby lb2`");
-        ends(&lab, 1, "standby lb2", 0, "");
-        ends(&lab, 1, "standby", 0, "");
+        ends(&lab, 3, "move 10.0.0.100 lb2", 1, "port 443");
+        ends(&lab, 3, "standby lb1", 0, "");
         lab.until_owned_by(3);
 
-        ends(&lab, 2, "unstandby", 0, "");
-        lab.until_owned_by(2);
-        ends(&lab, 2, "move 10.0.0.100 lb3", 0, "");
-        ends(&lab, 3, "standby", 1, "run `haclusterd standby --force` on lb3");
+        ends(&lab, 3, "standby", 1, "port 443");
         ends(&lab, 3, "standby --force", 0, "");
         lab.until_owned_by(2);
     });

@@ -121,7 +121,7 @@ impl ControlApi {
                 self.receivers.test(&self.status).await.map_or_else(Response::Error, Response::Done)
             }
             Request::Priority(priority) => self.change(Change::Priority(priority)).await,
-            Request::On { node, request } => node_commands::ask_other(&self.remote, &node, *request).await,
+            Request::On { node, request } => self.remote.ask(&node, *request).await,
             Request::Tokens(request) => tokens::answer(&self.node, request).await,
             Request::Events { after } => Response::Events(self.node.events.after(after)),
         }
@@ -165,7 +165,7 @@ impl ControlApi {
         if matches!(command, NodeCommand::ClearFailures) {
             self.change(Change::ClearFailures).await;
         }
-        node_commands::run(&self.node, &self.status, command, max_wait).await
+        node_commands::run(&self.node, command, max_wait).await
     }
 
     /// Has the background thread's loop change the configuration.

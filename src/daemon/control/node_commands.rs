@@ -1,29 +1,23 @@
 //! Operators' commands for this node that take more than one question to the engine.
 
-use crate::daemon::cluster::remote::Remote;
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore, Wait};
 use crate::daemon::handles::Handles;
-use crate::daemon::report::https;
 use crate::daemon::report::status::Status;
 use crate::engine::Input;
 use crate::io::cluster::state;
-use haclusterd_proto::control::{MemberState, NodeCommand, Request, Response};
+use haclusterd_proto::control::{MemberState, NodeCommand, Response};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Within this time, all nodes learn of a port that nginx has opened.
-const PORTS_WAIT: Duration = Duration::from_secs(5);
-const PORTS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long `leave` waits for the voters to accept or refuse a daemon that has just started.
 const MAX_COPY_WAIT: Duration = Duration::from_secs(12);
 
 /// Carries out an operator's command for this node. Standby is also stored, so that it lasts over a restart.
 pub(in crate::daemon) async fn run(
     node: &Handles,
-    status: &Status,
     node_command: NodeCommand,
     max_wait: Duration,
 ) -> Response {
@@ -34,16 +28,7 @@ pub(in crate::daemon) async fn run(
 
     node.core.send(ToCore::Input(Input::Prepare(node_command.clone())));
 
-    // The search for port 443 needs the next owner.
-    let wait = Wait::begin(max_wait);
-    while node.core.ask(|answer| ToCore::MustWait(node_command.clone(), wait, answer)).await == Some(true) {
-        tokio::time::sleep(READY_POLL_INTERVAL).await;
-    }
-    if let Some(reason) = https_refusal(status, &node_command, wait.end(PORTS_WAIT)).await {
-        return Response::Error(reason);
-    }
-
-    let result = carry_out(node, &node_command, wait).await;
+    let result = carry_out(node, &node_command, Wait::begin(max_wait)).await;
     let (Ok(_), Some(on)) = (&result, standby) else {
         return result.map_or_else(Response::Error, Response::Done);
     };
@@ -63,35 +48,6 @@ async fn carry_out(node: &Handles, command: &NodeCommand, wait: Wait) -> Command
             return result;
         }
         tokio::time::sleep(READY_POLL_INTERVAL).await;
-    }
-}
-
-/// Why the command would close port 443. A script may just have opened it, so this waits until `deadline` before it refuses.
-async fn https_refusal(
-    status: &Status,
-    command: &NodeCommand,
-    deadline: tokio::time::Instant,
-) -> Option<String> {
-    loop {
-        let snapshot = status.snapshot().await?;
-        let reason = status.reports().https_refusal(command, &snapshot)?;
-        if tokio::time::Instant::now() + PORTS_POLL_INTERVAL > deadline {
-            return Some(reason);
-        }
-        tokio::time::sleep(PORTS_POLL_INTERVAL).await;
-    }
-}
-
-/// Has another node answer a request. It cannot wait as long as [`https_refusal`] does here, so this node asks again.
-pub(super) async fn ask_other(remote: &Remote, name: &str, request: Request) -> Response {
-    let deadline = tokio::time::Instant::now() + PORTS_WAIT;
-    loop {
-        let response = remote.ask(name, request.clone()).await;
-        let lacks_https = matches!(&response, Response::Error(reason) if reason.contains(https::REFUSAL));
-        if !lacks_https || tokio::time::Instant::now() + PORTS_POLL_INTERVAL > deadline {
-            return response;
-        }
-        tokio::time::sleep(PORTS_POLL_INTERVAL).await;
     }
 }
 

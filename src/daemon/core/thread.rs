@@ -471,9 +471,6 @@ impl Core {
                     result => self.answer_and_apply(result, answer, Input::NodeCommand(command)).await,
                 }
             }
-            ToCore::MustWait(command, wait, answer) => {
-                let _ = answer.send(self.must_wait(&command, wait, clock::now()));
-            }
             ToCore::OtherMayServe(answer) => {
                 let _ = answer.send(self.engine.other_voter_may_serve(clock::now()));
             }

@@ -3,7 +3,6 @@
 pub(super) mod alerts;
 pub(super) mod command_log;
 mod file_kinds;
-pub(super) mod https;
 pub(super) mod offers;
 mod outages;
 pub(crate) mod owners;

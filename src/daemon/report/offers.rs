@@ -5,17 +5,15 @@ use crate::engine::reach::ports_at;
 use crate::io::api::history::History;
 use crate::io::checks::Validity;
 use crate::io::checks::nginx::{MAX_SITES, Offer};
-use crate::io::sys::local;
 use haclusterd_proto::control::Vip;
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::ranking::Service;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
-pub(super) const HTTPS: u16 = 443;
 /// A certificate that ends within so many seconds should have been renewed, unless its lifetime is short.
 const WEEK: i64 = 7 * 24 * 3600;
 /// Maximum number of sockets in a report, and the maximum length of a site's label in bytes.
@@ -33,9 +31,6 @@ const RECENT_MS: u64 = 10_000;
 pub(crate) struct Offered {
     sockets: Vec<SocketAddr>,
     certificates: BTreeMap<String, i64>,
-    /// Where any program listens on port 443, unless nginx has it on all addresses.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    other_https: Vec<SocketAddr>,
 }
 
 impl Offered {
@@ -44,7 +39,6 @@ impl Offered {
         Offered {
             sockets: self.sockets.into_iter().take(MAX_SOCKETS).collect(),
             certificates: certificates.take(MAX_SITES).collect(),
-            other_https: self.other_https.into_iter().take(MAX_SOCKETS).collect(),
         }
     }
 
@@ -53,24 +47,18 @@ impl Offered {
         self.certificates.get(&line(site, MAX_LABEL)) > Some(&at)
     }
 
-    pub(super) fn accepts(&self, socket: SocketAddr) -> bool {
+    fn accepts(&self, socket: SocketAddr) -> bool {
         accepts(&self.sockets, socket)
     }
 
     /// False without any socket: that nginx restarts, or the daemon cannot see its ports.
-    pub(super) fn lacks(&self, socket: SocketAddr) -> bool {
+    fn lacks(&self, socket: SocketAddr) -> bool {
         !self.sockets.is_empty() && !self.accepts(socket)
-    }
-
-    /// Whether nginx or another program may accept HTTPS at this address. With `ipv6only=off`, a socket takes both families.
-    pub(super) fn may_accept_https(&self, ip: IpAddr) -> bool {
-        let all = [&self.sockets[..], &self.other_https].concat();
-        accepts(&all, (ip, HTTPS).into()) || accepts(&all, (Ipv6Addr::UNSPECIFIED, HTTPS).into())
     }
 }
 
 /// Whether the node is a candidate that would answer the VIP's clients.
-pub(super) fn can_serve(node: &str, vip: &Vip) -> bool {
+fn can_serve(node: &str, vip: &Vip) -> bool {
     vip.ranking.iter().any(|rank| rank.node == node && rank.service == Service::Serves)
 }
 
@@ -83,7 +71,6 @@ fn accepts(sockets: &[SocketAddr], socket: SocketAddr) -> bool {
 pub(in crate::daemon) struct OwnOffer {
     node: String,
     sockets: Vec<SocketAddr>,
-    other_https: Vec<SocketAddr>,
     certificates: BTreeMap<String, Validity>,
     /// Those of an nginx that is down. They only count for the other nodes.
     idle_certificates: BTreeMap<String, Validity>,
@@ -124,24 +111,17 @@ impl OwnOffer {
 
         own.sockets.sort_unstable();
         own.sockets.dedup();
-        if !own.sockets.is_empty() && !own.sockets.contains(&(Ipv4Addr::UNSPECIFIED, HTTPS).into()) {
-            own.other_https = local::sockets_on(HTTPS);
-        }
         own
     }
 
     pub(super) fn offered(&self) -> Offered {
         let all = self.idle_certificates.iter().chain(&self.certificates);
         let ends = all.map(|(site, validity)| (site.clone(), validity.to));
-        Offered {
-            sockets: self.sockets.clone(),
-            certificates: ends.collect(),
-            other_https: self.other_https.clone(),
-        }
+        Offered { sockets: self.sockets.clone(), certificates: ends.collect() }
     }
 
     /// The addresses of a VIP. Empty if nginx is not its service.
-    pub(super) fn web_addresses(&self, vip: &str) -> &[IpAddr] {
+    fn web_addresses(&self, vip: &str) -> &[IpAddr] {
         match self.vips.get(vip) {
             Some(addresses) if !self.without_nginx.contains(vip) => addresses,
             _ => &[],

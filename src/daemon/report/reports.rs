@@ -4,7 +4,6 @@
 //! changes, to each one that connects, and from time to time. No grant depends on it.
 
 use super::file_kinds::FileKinds;
-use super::https::{Server, Servers};
 use super::offers::{MissingPorts, Offered, OwnOffer, VipOwners};
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
@@ -18,7 +17,7 @@ use crate::engine::alerts::Told;
 use crate::io::api::history::History;
 use crate::io::locked;
 use crate::io::sys::clock;
-use haclusterd_proto::control::{Member, MemberState, NodeCommand, Snapshot};
+use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
 use haclusterd_proto::{NodeId, Role};
@@ -69,8 +68,6 @@ pub(crate) struct Report {
     pub has_keepalived_conf: Option<bool>,
     /// See [`Config::has_only_weights`]. False if its release does not say.
     pub has_only_weights: bool,
-    /// See [`Config::runs_program_at_takeover`]. `None`: its release does not say.
-    pub runs_program_at_takeover: Option<bool>,
 }
 
 impl Report {
@@ -91,7 +88,6 @@ impl Report {
             asks: self.asks,
             has_keepalived_conf: self.has_keepalived_conf,
             has_only_weights: self.has_only_weights,
-            runs_program_at_takeover: self.runs_program_at_takeover,
             nginx: self.nginx.bounded(),
             digests: digests.collect(),
             overrides: bound(self.overrides, MAX_LABEL),
@@ -137,7 +133,6 @@ impl Report {
             &self.nginx,
             self.has_keepalived_conf,
             self.has_only_weights,
-            self.runs_program_at_takeover,
         )
     }
 
@@ -235,7 +230,6 @@ impl Reports {
         self.change(|report| {
             report.has_keepalived_conf = Some(config.is_keepalived_conf());
             report.has_only_weights = config.has_only_weights();
-            report.runs_program_at_takeover = Some(config.runs_program_at_takeover());
         });
     }
 
@@ -254,21 +248,6 @@ impl Reports {
     pub(crate) fn set_offer(&self, offer: OwnOffer) {
         self.change(|report| report.nginx = offer.offered());
         *locked(&self.offer) = offer;
-    }
-
-    /// See [`Servers::refusal`].
-    pub(crate) fn https_refusal(&self, command: &NodeCommand, snapshot: &Snapshot) -> Option<String> {
-        let reports = locked(&self.by_node);
-        let mut by_name = BTreeMap::new();
-        for (member, report) in of_alive_members(&reports, snapshot) {
-            let hooks_may_open_ports = report.runs_program_at_takeover != Some(false);
-            by_name.insert(&*member.name, Server { nginx: &report.nginx, hooks_may_open_ports });
-        }
-
-        let (servers, own) = (Servers::new(by_name, snapshot), locked(&self.offer));
-        snapshot.vips.iter().find_map(|vip| {
-            own.web_addresses(&vip.name).iter().find_map(|ip| servers.refusal(command, vip, *ip))
-        })
     }
 
     /// What the other nodes' nginx has, and this node's lacks. Missing sites become notes.
@@ -516,7 +495,6 @@ mod tests {
     #[test]
     fn words_that_are_formats_stay() {
         assert_eq!(SETTINGS_COMMAND, "`haclusterd settings");
-        assert_eq!(super::super::https::REFUSAL, "would lose HTTPS");
         assert_eq!(haclusterd_proto::member::MISSING_CHECK, "a VIP needs this check");
     }
 

@@ -71,10 +71,6 @@ impl Status {
         noted.push_front((Instant::now(), text));
     }
 
-    pub(crate) fn reports(&self) -> &Reports {
-        &self.reports
-    }
-
     /// `None`: the core thread does not answer.
     pub(crate) async fn snapshot(&self) -> Option<Snapshot> {
         let (mut snapshot, mut problems) = self.node.core.ask(ToCore::Snapshot).await?;

@@ -150,11 +150,6 @@ pub(crate) fn sockets(ports: &BTreeSet<u16>, refused: &[SocketAddr]) -> Vec<Sock
     sockets.into_iter().collect()
 }
 
-/// Where any program listens on this port.
-pub(crate) fn sockets_on(port: u16) -> Vec<SocketAddr> {
-    listeners().iter().map(|listener| listener.address).filter(|socket| socket.port() == port).collect()
-}
-
 /// All listening sockets. Reading the files takes milliseconds, so they are only for kernels without `tcp_diag`.
 pub(in crate::io) fn listeners() -> Vec<Listener> {
     super::sockets::listening().ok().filter(|all| !all.is_empty()).unwrap_or_else(|| listeners_in("self"))
