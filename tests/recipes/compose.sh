@@ -246,16 +246,6 @@ for first in app proxy; do
     kill_proxy nginx
 done
 
-# A new daemon on lb2 finds one nginx container, on port 80. Then only the application runs.
-replace_only_nginx_with_app() {
-    restart_daemon lb2
-    at lb2 docker run --detach --name only --publish 80:80 nginx
-    within 10 check_is lb2 nginx ok
-    at lb2 docker rm --force only
-    compose lb2 start app
-    within 5 is_out nginx
-}
-
 if [ "$network" = published ]; then
     say "$network: its only nginx still counts without docker-proxy, as while dockerd restarts with live-restore"
     compose lb2 stop app
@@ -267,56 +257,11 @@ if [ "$network" = published ]; then
     throughout 8 check_is lb2 nginx ok
     at lb2 docker rm --force only
 
-    say "$network: a program of the host on port 443 only counts as a proxy of its only nginx if it is new"
-    start lb2 unrelated caddy respond --listen :443
-    wait_for quietly_at lb2 bash -c ': </dev/tcp/127.0.0.1/443'
-    replace_only_nginx_with_app
-    throughout 3 is_out nginx
-    signal lb2 KILL '^caddy respond'
-
-    compose lb2 stop app
-    replace_only_nginx_with_app
-    start lb2 front caddy respond --listen :443
-    within 15 check_is lb2 nginx ok
-    signal lb2 KILL '^caddy respond'
-
-    say "$network: the only nginx of a host may change its port"
-    compose lb2 stop app
-    at lb2 docker run --detach --name side --publish 443:80 --volume /usr/bin/caddy:/bin/caddy:ro nginx caddy run
-    restart_daemon lb2
-    for port in 80 8080 80; do
-        at lb2 docker run --detach --name only --publish $port:80 nginx
-        within 10 check_is lb2 nginx ok
-        at lb2 docker rm --force only
-        within 5 is_out nginx
-    done
-
-    say "$network: the only nginx of a host may give its port to another proxy"
-    compose lb2 start app
-    throughout 3 is_out nginx
-    at lb2 docker rm --force side
-    start_proxy lb2 caddy
-    settle_on lb2
-    throughout 3 check_is lb2 nginx ok
-    at lb2 docker rm --force site-proxy-1
-    within 10 is_out nginx
-
-    say "$network: once several nginx have run, a new application does not count for the dead proxy"
-    compose lb2 up -d
-    within 10 is_served_by lb2
-    throughout 3 is_served_by lb2
-    kill_proxy nginx
+    say "$network: a new application passes the check, but its host gets no VIP while the proxy is dead"
     compose lb2 up -d --force-recreate app
-    throughout 3 is_out nginx
-
-    say "$network: nor does one with a published port of its own"
-    compose lb2 stop app
-    at lb2 docker run --detach --name second --publish 8080:80 nginx
-    throughout 3 is_out nginx
-    grep 'ignores other containers' lb2/log/haclusterd || fail "the log must name the remedy"
-    at lb2 docker rm --force second
-    compose lb2 start app
-    throughout 3 is_out nginx
+    within 10 check_is lb2 nginx ok
+    within 5 status_has lb1 '.health.state == "DEGRADED"'
+    throughout 3 is_served_by lb1
 fi
 
 say "$network: a new proxy is watched, and the application is not"

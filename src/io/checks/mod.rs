@@ -117,8 +117,8 @@ pub(crate) fn nginx_runs(vips: &[Vip]) -> bool {
 
 /// A web port of the VIPs that Docker publishes. This can block.
 pub(crate) fn published_port(vips: &[Vip]) -> Option<u16> {
-    let all = published::Published::find(&Vec::from_iter(vips.iter().flat_map(Vip::ips)));
-    all.iter().filter(|port| port.is_web()).map(|port| port.socket.port()).min()
+    let all = published::Published::web_ports(&Vec::from_iter(vips.iter().flat_map(Vip::ips)));
+    all.iter().map(|port| port.socket.port()).min()
 }
 
 impl Running {

@@ -15,8 +15,8 @@ pub(super) struct Published {
 }
 
 impl Published {
-    /// The TCP ports of a wildcard address or a VIP.
-    pub(crate) fn find(vips: &[IpAddr]) -> Vec<Published> {
+    /// The ports 80 and 443 of a wildcard address or a VIP.
+    pub(crate) fn web_ports(vips: &[IpAddr]) -> Vec<Published> {
         let mut all = Vec::new();
         for pid in processes::all() {
             if processes::name(pid) == "docker-proxy" && !processes::has_own_namespace(pid, "net") {
@@ -33,23 +33,15 @@ impl Published {
         let socket = SocketAddr::new(value("-host-ip")?.parse().ok()?, value("-host-port")?.parse().ok()?);
 
         let is_on_vip = socket.ip().is_unspecified() || vips.contains(&socket.ip());
-        if value("-proto")? != "tcp" || !is_on_vip {
+        if value("-proto")? != "tcp" || !is_on_vip || !WEB_PORTS.contains(&socket.port()) {
             return None;
         }
         Some(Published { socket, container: value("-container-ip")?.parse().ok()? })
     }
 
-    /// Whether this is port 80 or 443.
-    pub(crate) fn is_web(&self) -> bool {
-        WEB_PORTS.contains(&self.socket.port())
-    }
-
-    /// Whether the process has the container's address. `must_be_sure`: look behind the first 8,000 routes too.
-    pub(crate) fn leads_to(self, pid: u32, must_be_sure: bool) -> bool {
-        let read = |file| match must_be_sure {
-            true => fs::read_to_string(format!("/proc/{pid}/net/{file}")).unwrap_or_default(),
-            false => processes::network_table(pid, file),
-        };
+    /// Whether the process has the container's address.
+    pub(crate) fn leads_to(self, pid: u32) -> bool {
+        let read = |file| processes::network_table(pid, file);
         match self.container {
             IpAddr::V4(ip) => {
                 let words = Vec::from_iter(read("fib_trie").split_whitespace()).join(" ");
@@ -82,7 +74,7 @@ mod tests {
             ("udp", "0.0.0.0", 443, false),
         ] {
             let published = parse(protocol, ip, port, "172.17.0.2");
-            assert_eq!(published.is_some_and(|port| port.is_web()), counts, "{protocol} {ip} {port}");
+            assert_eq!(published.is_some(), counts, "{protocol} {ip} {port}");
         }
     }
 
@@ -90,7 +82,7 @@ mod tests {
     fn port_leads_to_the_process_with_that_address() {
         for (container, is_own) in [("127.0.0.1", true), ("127.255.255.255", false), ("192.0.2.77", false)] {
             assert_eq!(
-                parse("tcp", "::", 80, container).unwrap().leads_to(std::process::id(), false),
+                parse("tcp", "::", 80, container).unwrap().leads_to(std::process::id()),
                 is_own,
                 "{container}"
             );

@@ -26,11 +26,10 @@ impl WebProxies {
             local::WEB_PORTS.contains(&address.port())
                 && (address.ip().is_unspecified() || vips.contains(&address.ip()))
         });
-        let mut published = Published::find(vips);
-        published.retain(Published::is_web);
+        let published = Published::web_ports(vips);
         let has_port = |pid| {
             !take_open_in(pid, &mut listeners.clone()).is_empty()
-                || published.iter().any(|port| port.leads_to(pid, false))
+                || published.iter().any(|port| port.leads_to(pid))
         };
 
         let mut found = WebProxies::default();

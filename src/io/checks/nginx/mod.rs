@@ -129,10 +129,6 @@ pub(super) async fn watch(
             inspector.wait_for_change(&state).await;
             state = inspector.inspect(&nginx).await;
             survey.follow(&state);
-            if state.master.as_ref().is_err_and(|why| why == running::NOT_PUBLISHED) && planned_for.is_some()
-            {
-                break;
-            }
             if state.is_unclear() != plan.is_unclear {
                 break;
             }

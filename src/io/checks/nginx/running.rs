@@ -13,7 +13,7 @@ use crate::io::sys::netlink::namespaces;
 use ipnet::Ipv4Net;
 use std::collections::BTreeSet;
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -25,8 +25,6 @@ const SERVICE_FILES: [&str; 2] =
 pub(super) const NOT_RUNNING: &str = "nginx is not running";
 /// That is no failure, because the VIP's ports show whether the right one works.
 pub(super) const SEVERAL_BEHIND_PORT: &str = "several nginx are running, and a web port is open";
-/// The master that was found last still runs, but has turned out to be another nginx.
-pub(super) const NOT_PUBLISHED: &str = "the nginx with the published port is not running";
 
 /// A running nginx.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,8 +39,6 @@ pub(super) struct Master {
     pub is_usual: bool,
     /// It has a network of its own, and no published web port is known to lead there.
     pub is_guess: bool,
-    /// A published port other than 80 and 443 leads there.
-    pub has_other_port: bool,
 }
 
 /// Where an nginx runs. If several run, the first place counts.
@@ -62,23 +58,11 @@ pub(super) enum Place {
 #[derive(Debug, Default)]
 pub(super) struct Finder {
     /// The master that was found last.
-    last: Option<u32>,
-    is_last_a_guess: bool,
+    last: Option<Master>,
     /// Its parent, which takes over again if a binary upgrade is canceled.
     parent: Option<u32>,
     /// Masters that ran beside it: in later places, or when it died.
     unrelated: BTreeSet<u32>,
-    /// Masters that only count once their web port is published.
-    unpublished: BTreeSet<u32>,
-    /// The masters whose web port Docker has published last, and those ports of this host.
-    published: Vec<u32>,
-    ports: Vec<SocketAddr>,
-    /// All [`web_ports`] at that time.
-    known_ports: BTreeSet<u16>,
-    /// Two masters have run at the same time, so a new one may belong to an application.
-    has_seen_several: bool,
-    /// The log says that containers do not count since those ports have closed.
-    has_logged_exclusion: bool,
 }
 
 impl Finder {
@@ -99,43 +83,16 @@ impl Finder {
 
         let usual = named_in(Path::new(USUAL_PID_FILE));
         let mut masters = self.search(usual, vips, seen_at);
-        self.has_seen_several |=
-            masters.len() > 1 || !self.unrelated.is_empty() || !self.unpublished.is_empty();
-        let is_any_published = self.note_published(&mut masters, vips);
+        note_published(&mut masters, vips);
+        masters.retain(|master| !self.unrelated.contains(&master.pid));
 
-        // They stay excluded, because Docker opens the port before the proxy's nginx has started.
-        if self.has_seen_several && (is_any_published || self.is_port_closed()) {
-            let containers = masters.iter().filter(|master| master.place == Place::OwnNetwork);
-            self.unpublished.extend(containers.map(|master| master.pid));
-            self.unpublished.retain(|pid| !self.published.contains(pid));
-        }
-
-        let has_last = masters.iter().any(|master| Some(master.pid) == self.last);
-        let running = masters.len();
-        masters.retain(|master| {
-            !self.unrelated.contains(&master.pid) && !self.unpublished.contains(&master.pid)
-        });
-        // A new container serves nobody until another proxy is put in front. The old one may still get clients by Docker's NAT.
-        let is_new =
-            |master: &Master| master.place == Place::OwnNetwork && !self.published.contains(&master.pid);
-        if !is_any_published && masters.iter().any(is_new) && self.has_no_successor(vips) {
-            masters.retain(|master| !is_new(master));
-        }
-        self.log_exclusion(!is_any_published && masters.len() < running && self.is_port_closed());
-
-        let place = masters.iter().map(|master| master.place).min().ok_or(if has_last {
-            NOT_PUBLISHED
-        } else {
-            NOT_RUNNING
-        })?;
+        let place = masters.iter().map(|master| master.place).min().ok_or(NOT_RUNNING)?;
         let (best, later): (Vec<Master>, Vec<Master>) =
             masters.into_iter().partition(|master| master.place == place);
 
-        let mut found = self.choose(best, usual, vips)?;
-        found.is_guess &= !self.published.contains(&found.pid);
-        self.is_last_a_guess = found.is_guess;
+        let found = self.choose(best, usual, vips)?;
         self.unrelated.extend(later.iter().map(|master| master.pid));
-        self.last = Some(found.pid);
+        self.last = Some(found.clone());
         self.parent = processes::stat(found.pid).map(|stat| stat.parent);
         Ok(found)
     }
@@ -149,14 +106,12 @@ impl Finder {
                 || !processes::children(*pid).is_empty()
         });
 
-        if self.last.take_if(|last| !is_nginx(*last)).is_some() {
+        // If that one was a guess, the proxy may be among the others.
+        if self.last.take_if(|last| !is_nginx(last.pid)).is_some_and(|last| !last.is_guess) {
             let ran_beside = |pid: &&u32| processes::stat(**pid).is_some_and(|stat| stat.started < seen_at);
-            let excluded = if self.is_last_a_guess { &mut self.unpublished } else { &mut self.unrelated };
-            excluded.extend(pids.iter().filter(ran_beside).filter(|pid| Some(**pid) != self.parent));
+            self.unrelated.extend(pids.iter().filter(ran_beside).filter(|pid| Some(**pid) != self.parent));
         }
-        for excluded in [&mut self.unrelated, &mut self.unpublished] {
-            excluded.retain(|pid| pids.contains(pid) && Some(*pid) != usual);
-        }
+        self.unrelated.retain(|pid| pids.contains(pid) && Some(*pid) != usual);
 
         // During a binary upgrade, the new master is a child of the old one.
         let parents: Vec<u32> = pids.iter().filter_map(|pid| Some(processes::stat(*pid)?.parent)).collect();
@@ -172,64 +127,6 @@ impl Finder {
         masters
     }
 
-    /// Notes the masters whose web port Docker publishes. Returns false if there is none now.
-    fn note_published(&mut self, masters: &mut [Master], vips: &[IpAddr]) -> bool {
-        let mut containers =
-            Vec::from_iter(masters.iter_mut().filter(|master| master.place == Place::OwnNetwork));
-        if containers.is_empty() {
-            return false;
-        }
-
-        let mut found = Vec::new();
-        for port in Published::find(vips) {
-            for master in
-                containers.iter_mut().filter(|master| port.leads_to(master.pid, self.has_seen_several))
-            {
-                if port.is_web() {
-                    found.push((master.pid, port.socket));
-                } else {
-                    master.has_other_port = true;
-                }
-            }
-        }
-
-        if found.is_empty() {
-            // This host's only nginx was created again, with another port.
-            if !self.has_seen_several && containers.iter().any(|master| master.has_other_port) {
-                self.ports.clear();
-            }
-            return false;
-        }
-
-        (self.published, self.ports) = found.into_iter().unzip();
-        self.known_ports = web_ports(vips);
-        true
-    }
-
-    /// Explains once why a running nginx does not count while the proxy is gone.
-    fn log_exclusion(&mut self, is_excluded: bool) {
-        if is_excluded && !self.has_logged_exclusion {
-            tracing::info!(
-                "nothing listens on the web port that Docker has published, so the check of nginx ignores other \
-                 containers; if one of them is the proxy now, restart haclusterd"
-            );
-        }
-        self.has_logged_exclusion = is_excluded;
-    }
-
-    /// Whether a port was published, and nothing listens there now.
-    fn is_port_closed(&self) -> bool {
-        !self.ports.is_empty()
-            && !local::listeners()
-                .iter()
-                .any(|listener| self.ports.iter().any(|port| listener.may_accept(*port)))
-    }
-
-    /// Whether a port that was published is closed now, and no new web port is open.
-    fn has_no_successor(&self, vips: &[IpAddr]) -> bool {
-        self.is_port_closed() && web_ports(vips).is_subset(&self.known_ports)
-    }
-
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
     fn choose(
         &self,
@@ -237,15 +134,19 @@ impl Finder {
         usual: Option<u32>,
         vips: &[IpAddr],
     ) -> Result<Master, String> {
-        let preferences: [&dyn Fn(u32) -> bool; 3] =
-            [&|pid| Some(pid) == self.last, &|pid| Some(pid) == usual, &listens_on_web_port];
+        let preferences: [&dyn Fn(&Master) -> bool; 4] = [
+            &|master| !master.is_guess,
+            &|master| self.last.as_ref().is_some_and(|last| last.pid == master.pid),
+            &|master| Some(master.pid) == usual,
+            &|master| listens_on_web_port(master.pid),
+        ];
         for is_preferred in preferences {
-            if masters.len() > 1 && masters.iter().any(|master| is_preferred(master.pid)) {
-                masters.retain(|master| is_preferred(master.pid));
+            if masters.len() > 1 && masters.iter().any(is_preferred) {
+                masters.retain(is_preferred);
             }
         }
 
-        if masters.len() > 1 && !web_ports(vips).is_empty() {
+        if masters.len() > 1 && is_web_port_open(vips) {
             return Err(SEVERAL_BEHIND_PORT.into());
         }
 
@@ -259,11 +160,22 @@ impl Finder {
     }
 }
 
-/// The web ports on which any program listens for the VIPs.
-fn web_ports(vips: &[IpAddr]) -> BTreeSet<u16> {
-    let mut sockets = Vec::from_iter(local::listeners().iter().map(|listener| listener.address));
-    sockets.retain(|socket| socket.ip().is_unspecified() || vips.contains(&socket.ip()));
-    sockets.iter().map(SocketAddr::port).filter(|port| local::WEB_PORTS.contains(port)).collect()
+/// A container to which Docker leads a web port is no guess.
+fn note_published(masters: &mut [Master], vips: &[IpAddr]) {
+    if masters.iter().any(|master| master.is_guess) {
+        let ports = Published::web_ports(vips);
+        for master in masters.iter_mut().filter(|master| master.is_guess) {
+            master.is_guess = !ports.iter().any(|port| port.leads_to(master.pid));
+        }
+    }
+}
+
+/// Whether any program listens on a web port of the VIPs.
+fn is_web_port_open(vips: &[IpAddr]) -> bool {
+    let is_on_vip = |ip: IpAddr| ip.is_unspecified() || vips.contains(&ip);
+    local::listeners()
+        .iter()
+        .any(|it| is_on_vip(it.address.ip()) && local::WEB_PORTS.contains(&it.address.port()))
 }
 
 /// Returns the process ID in a pid file, if that process is a running nginx.
@@ -303,15 +215,7 @@ fn master(pid: u32) -> Master {
     };
     let command = if place == Place::Host { trusted_command(pid) } else { None };
     let is_usual = place < Place::Container && named_in(Path::new(USUAL_PID_FILE)) == Some(pid);
-    Master {
-        pid,
-        command,
-        place,
-        shows_files,
-        is_usual,
-        is_guess: place == Place::OwnNetwork,
-        has_other_port: false,
-    }
+    Master { pid, command, place, shows_files, is_usual, is_guess: place == Place::OwnNetwork }
 }
 
 fn listens_on_web_port(pid: u32) -> bool {
