@@ -3,6 +3,7 @@
 use super::site::{Network, Site, pick};
 use crate::lab::Lab;
 use fastrand::Rng;
+use rustix::process::Signal;
 use std::fmt;
 
 /// The owner of the VIP before the fault.
@@ -30,6 +31,10 @@ pub enum Kind {
     /// The switch drops the packets from the host to this other one.
     DirectionCut(Network, usize),
     NginxKilled,
+    /// Its processes are stopped, so the kernel still accepts connections.
+    NginxFrozen,
+    /// It starts again, but only listens on the loopback address. So its check passes.
+    PortLost,
     DaemonKilled,
     PowerLoss,
 }
@@ -58,6 +63,14 @@ impl Fault {
         Fault { host, kind: pick(rng, &kinds) }
     }
 
+    /// Draws in which way nginx fails. That comes last, so that it changes no seed's site or past.
+    pub fn vary(self, rng: &mut Rng) -> Fault {
+        if self.kind != Kind::NginxKilled {
+            return self;
+        }
+        Fault { kind: pick(rng, &[Kind::NginxKilled, Kind::NginxFrozen, Kind::PortLost]), ..self }
+    }
+
     pub fn inject(&self, site: &Site, lab: &mut Lab) {
         let (host, net) = (self.host, lab.net);
         let close_port = |verdict: &str| {
@@ -80,6 +93,8 @@ impl Fault {
             Kind::PathCut(network, other) => cut(&[path(network, host, other), path(network, other, host)]),
             Kind::DirectionCut(network, other) => cut(&[path(network, host, other)]),
             Kind::NginxKilled => lab.node(host).kill_nginx(),
+            Kind::NginxFrozen => lab.node(host).signal_nginx(Signal::STOP),
+            Kind::PortLost => lab.node(host).nginx.listen_only_on_loopback(),
             Kind::DaemonKilled => lab.node(host).kill(),
             Kind::PowerLoss => {
                 // The links go first, so that no other host learns anything from the end of the processes.
@@ -109,7 +124,8 @@ impl Fault {
                 broken == network && self.involves(one) && self.involves(other)
             }
             Kind::PowerLoss => self.involves(one) || self.involves(other),
-            Kind::PortDrops | Kind::PortRejects | Kind::NginxKilled | Kind::DaemonKilled => false,
+            Kind::PortDrops | Kind::PortRejects | Kind::DaemonKilled => false,
+            Kind::NginxKilled | Kind::NginxFrozen | Kind::PortLost => false,
         }
     }
 
@@ -123,7 +139,9 @@ impl Fault {
 
     /// Returns true if the host's nginx gets no connection from any other host.
     pub fn stops_service(&self, host: usize) -> bool {
-        self.host == host && (self.closes_port() || matches!(self.kind, Kind::NginxKilled | Kind::PowerLoss))
+        let is_down =
+            matches!(self.kind, Kind::NginxKilled | Kind::NginxFrozen | Kind::PortLost | Kind::PowerLoss);
+        self.host == host && (self.closes_port() || is_down)
     }
 }
 
@@ -140,6 +158,8 @@ impl fmt::Display for Fault {
             Kind::PathCut(network, other) => write!(f, "path cut to lb{other} on {network}"),
             Kind::DirectionCut(network, other) => write!(f, "direction cut to lb{other} on {network}"),
             Kind::NginxKilled => write!(f, "nginx killed"),
+            Kind::NginxFrozen => write!(f, "nginx frozen"),
+            Kind::PortLost => write!(f, "nginx loses its port"),
             Kind::DaemonKilled => write!(f, "daemon killed"),
             Kind::PowerLoss => write!(f, "power loss"),
         }

@@ -20,6 +20,8 @@ const TWO_NODES: [u64; 2] = [4, 484];
 const WITNESS: [u64; 2] = [60, 15];
 const THREE_NODES: [u64; 2] = [166_706, 16_553];
 const FIVE_NODES: [u64; 2] = [46, 77];
+const LOST_PORT: [u64; 2] = [466, 21];
+const FROZEN: [u64; 2] = [155, 928];
 const BALANCED: [u64; 2] = [457, 143];
 
 /// Maximum number of seeds in a run. It ends a run in which `NEMESIS_FAULTS` matches nothing.
@@ -46,6 +48,16 @@ fn verdict_matches_the_client_on_random_sites() {
 }
 
 #[test]
+fn verdict_matches_the_client_if_a_port_is_lost() {
+    in_parallel(|| run(LOST_PORT, false));
+}
+
+#[test]
+fn verdict_matches_the_client_if_nginx_is_frozen() {
+    in_parallel(|| run(FROZEN, false));
+}
+
+#[test]
 fn verdict_matches_the_client_with_balance_in_virtual_time() {
     with_ipvs(|| run(chosen_seeds_or(&BALANCED, true), true));
 }
@@ -58,14 +70,21 @@ fn verdict_matches_the_client_after_an_undo() {
 /// A change of the draws gives each seed another site. Then choose new seeds.
 #[test]
 fn fixed_seeds_cover_all_shapes() {
-    let plain = [TWO_NODES, WITNESS, THREE_NODES, FIVE_NODES].concat();
+    let plain = [TWO_NODES, WITNESS, THREE_NODES, FIVE_NODES, LOST_PORT, FROZEN].concat();
     let rounds = plain.into_iter().map(|seed| Round::draw(seed, false));
     let rounds = rounds.chain(BALANCED.map(|seed| Round::draw(seed, true)));
     let text = rounds.map(|round| round.to_string()).collect::<Vec<_>>().join("\n");
     let nodes = ["2 members,", "a witness", "a remote witness", "3 members", "5 members"];
     let networks = ["one network", "separate heartbeats", "second_listen", "IPv4", "IPv6"];
     let services = ["no firewall", "public firewall", ", allowlist", "late allowlist", "balance"];
-    for shape in [nodes, networks, services].concat() {
+    let faults = [
+        "lb1: nginx loses its port",
+        "lb2: nginx loses its port",
+        "lb1: nginx frozen",
+        "lb2: nginx frozen",
+        "port 80",
+    ];
+    for shape in [nodes, networks, services, faults].concat() {
         assert!(text.contains(shape), "no {shape:?} in\n{text}");
     }
 }

@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 const WARM_UP: Duration = Duration::from_secs(6);
 /// Time that the nodes get to react to a fault.
 const REACTION_TIME: Duration = Duration::from_secs(15);
+/// T7: a port that was open may only be tested after this time.
+const CONNECT_INTERVAL: Duration = Duration::from_secs(15);
 /// Time in which nodes must agree once. Their reports travel with a delay of up to 2 s.
 const AGREEMENT_TIME: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -45,7 +47,8 @@ impl Round {
         let mut rng = fastrand::Rng::with_seed(seed);
         let site = Site::draw(&mut rng, may_balance);
         let fault = Fault::draw(&mut rng, &site);
-        Round { seed, site, past: past::draw(&mut rng, &site), fault }
+        let past = past::draw(&mut rng, &site);
+        Round { seed, site, past, fault: fault.vary(&mut rng) }
     }
 
     pub fn run(&self) -> Outcome {
@@ -105,7 +108,8 @@ impl Run {
 
     fn check_fault(&mut self, oracle: &Oracle) -> Window {
         oracle.fault.inject(&oracle.site, &mut self.lab);
-        sleep(REACTION_TIME + timing::extra_lease());
+        let until_test = if oracle.fault.closes_port() { CONNECT_INTERVAL } else { Duration::ZERO };
+        sleep(until_test + REACTION_TIME + timing::extra_lease());
         let seen = self.client.watch(&self.lab, &oracle.running());
         self.outcome.steps.push(seen.to_string());
         self.report(&oracle.running(), oracle.violations(&seen));
