@@ -81,6 +81,10 @@ case "$target $name" in
     'bench finish') ## The cost of connections that outlast a switchover (FINISH_CONNECTIONS=8000)
         measure bench::finish
         ;;
+    'bench haproxy') ## A frozen HAProxy, a lost frontend and a closed firewall, beside keepalived, in 9 minutes
+        need haproxy:haproxy killall:psmisc
+        measure bench::haproxy --test-threads 1
+        ;;
     'bench planned') ## Slow pages lost in planned switchovers, beside keepalived
         measure bench::planned
         ;;

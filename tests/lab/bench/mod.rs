@@ -16,6 +16,7 @@ mod fault;
 mod felt;
 mod finish;
 mod growth;
+mod haproxy;
 mod load;
 mod meter;
 mod planned;
