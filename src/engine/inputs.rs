@@ -352,8 +352,8 @@ impl Engine {
         };
         let session = self.election.lease.session(from);
         let news = self.election.lease.answer(from, answer, known_since, &self.election.timers, now);
-        // P9: the other voter may have taken VIPs over during its silence, which only an advert shows.
-        let has_old_bids = self.election.voters.other() == Some(from) && !self.view(now).is_alive(from);
+        // P9: during its silence, it may have taken VIPs over or become unhealthy, which only an advert shows.
+        let has_old_bids = !self.view(now).is_alive(from);
         if news.fresh && !has_old_bids {
             self.election.peers.answered(from, answer.incarnation, now);
         }

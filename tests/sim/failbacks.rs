@@ -1,6 +1,6 @@
 //! G7: a serving owner only hands the VIP to a node that it has reached on the VIP's network.
 
-use super::clusters::one_vip;
+use super::clusters::{isolate, one_vip};
 use super::sites::{PRIVATE, Site};
 use super::verdicts::command;
 use haclusterd_proto::control::NodeCommand;
@@ -124,4 +124,21 @@ fn failovers_and_commands_do_not_wait_for_such_a_process() {
         site.run(SECOND);
     }
     assert_eq!(site.answered_by(), Some(0));
+}
+
+/// Its answer to an advert can arrive before its own advert.
+#[test]
+fn node_that_returns_gets_no_vip_for_the_priority_that_it_had_before() {
+    for seed in 0..8 {
+        let mut site = Site::new(one_vip(seed, 3), None, PRIVATE);
+        isolate(&mut site.world, 0);
+        site.until_served_by(1, SECOND);
+        site.run(3 * SECOND + seed * 700 * MS);
+
+        site.world.set_health(0, false);
+        site.world.cut.clear();
+        site.world.log.clear();
+        site.run(3 * SECOND);
+        assert!(!site.world.log.concat().contains("handed over"));
+    }
 }
