@@ -16,7 +16,7 @@ use std::net::{IpAddr, SocketAddr};
 pub(crate) const MAX_REASON: usize = 256;
 /// Maximum number of MAC addresses in a record. A node with more sends all in its [`Readiness`](crate::readiness::Readiness).
 pub const MAX_MACS: usize = 16;
-/// Maximum number of nginx sockets that other nodes learn.
+/// Maximum number of listening sockets that other nodes learn, and test.
 pub(crate) const MAX_SOCKETS: usize = 8;
 /// Maximum number of VIPs whose connections are balanced among the nodes.
 pub const MAX_BALANCED_VIPS: usize = 8;

@@ -115,6 +115,7 @@ impl World {
             _ => Access::Refused,
         };
         host.tests += u32::from(from.is_some());
+        host.accepted_tests += u32::from(from.is_some() && access == Access::Accepted);
         host.clients.note(
             from.map_or(CLIENT, address),
             (ip, port).into(),

@@ -127,10 +127,11 @@ fn closed_port_is_noticed_behind_firewalls_that_only_open_the_vip() {
         assert!(site.is_ok());
         assert_eq!(site.status(2).unverified, ["n1", "n2"]);
         site.has_client = false;
+        let tests = site.world.hosts[0].accepted_tests;
+        site.until(NEXT_CONNECTION, |site| site.world.hosts[0].accepted_tests > tests);
         site.set_firewall([0], Firewall::Closed);
-        let tests = site.world.hosts[0].tests;
-        site.until(NEXT_CONNECTION, |site| site.world.hosts[0].tests > tests);
-        site.run(second * SECOND);
+        // T7: the next test comes after 15 s.
+        site.run((15 + second) * SECOND);
         site.world.note("reports are lost");
         site.world.loses = |message| matches!(message, Message::Reach(_) | Message::Observation(_));
         site.run(SECOND);
@@ -354,6 +355,18 @@ fn open_port_gets_one_test_in_15_seconds_for_each_address() {
         let tests = [0, 1].map(|at| site.world.hosts[at].tests);
         assert!((36..=42).contains(&tests[0]) && (18..=21).contains(&tests[1]), "{tests:?}");
     }
+}
+
+/// T7
+#[test]
+fn port_that_is_closed_on_purpose_causes_no_more_tests_of_the_open_one() {
+    let mut site = behind(&[Firewall::NoHttps; 2], Some(80));
+    site.run(20 * SECOND);
+    site.world.hosts.iter_mut().for_each(|host| host.accepted_tests = 0);
+    site.run(300 * SECOND);
+
+    let tests = [0, 1].map(|at| site.world.hosts[at].accepted_tests);
+    assert!((36..=42).contains(&tests[0]) && (18..=21).contains(&tests[1]), "{tests:?}");
 }
 
 /// T7: that node would only reach itself.

@@ -198,6 +198,43 @@ fn vip_returns_from_a_last_resort_even_without_preemption() {
     site.until_served_by(0, SECOND);
 }
 
+/// L2
+#[test]
+fn vip_does_not_return_for_a_port_to_a_host_that_boots_behind_a_closed_firewall() {
+    let mut site = site(one_vip(1, 3), BOTH, by_number);
+    site.client_port = 80;
+    site.world.listen(1, &[80]);
+    site.world.listen(2, &[80]);
+    site.world.power_off(0);
+    site.until_served_by(1, SECOND);
+
+    site.run(10 * SECOND);
+    site.set_firewall([0], Firewall::Closed);
+    site.world.start(0);
+    site.stays_served_by(1, 30 * SECOND);
+}
+
+/// T3
+#[test]
+fn owner_that_lacks_a_port_may_still_restart_its_service() {
+    let mut site = site(one_vip(1, 2), &[80], written);
+    site.world.listen(0, &[]);
+    site.run(SECOND);
+    site.world.listen(0, &[80]);
+    site.run(10 * SECOND);
+    assert_eq!(site.owners(), [0]);
+}
+
+/// T1
+#[test]
+fn port_that_only_a_check_of_the_owner_names_does_not_count_for_a_backup() {
+    let mut site = site(one_vip(1, 2), &[8080], |at, config| {
+        by_number(at, config);
+        config.vips[0].ports.candidates.extend((at == 0).then_some(8080));
+    });
+    site.stays(130 * SECOND, |site| state(site, 1) == State::Ok);
+}
+
 /// L1
 #[test]
 fn port_is_forgotten_once_no_member_has_it() {

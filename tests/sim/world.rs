@@ -174,6 +174,7 @@ pub struct Host {
     known_ports: KnownPorts,
     /// Number of connections of other nodes that have arrived there.
     pub tests: u32,
+    pub accepted_tests: u32,
     pub switch_port: SwitchPort,
     pub(crate) clients: ClientWatcher,
     /// It cannot connect to any VIP, because of a local fault.
@@ -401,6 +402,7 @@ impl World {
                 ports: vec![PORT],
                 known_ports: KnownPorts::new(),
                 tests: 0,
+                accepted_tests: 0,
                 switch_port: SwitchPort::Forwards,
                 clients: ClientWatcher::default(),
                 cannot_reach_vips: false,

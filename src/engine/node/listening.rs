@@ -98,8 +98,8 @@ pub(crate) struct OwnPorts {
     /// The service has been there since this node took the VIP, and no other node has taken it since. Otherwise, a dead
     /// owner would only have a flaw once it has released the VIP, and take it again.
     has_served: bool,
-    /// Since when a port is closed. `None`: all are open.
-    closed_since: Option<Instant>,
+    /// How many ports are closed, and when that number has last grown.
+    closed: (usize, Instant),
     /// T4: the service is gone, but this host's takeover program may start it.
     may_start: bool,
 }
@@ -124,18 +124,16 @@ impl OwnPorts {
         self.has_served |= self.is_owner && !is_gone;
         self.may_start = is_gone && situation.program_may_help && !self.has_served;
 
+        let (count, (before, grown_at)) = (self.state.closed().count(), self.closed);
+        self.closed = (count, if count > before { now } else { grown_at });
+
         self.state.grade = Grade::Fine;
-        if self.state.closed().next().is_none() {
-            self.closed_since = None;
+        if count == 0 || !self.binds || self.may_start {
             return None;
         }
 
-        let since = *self.closed_since.get_or_insert(now);
-        if !self.binds || self.may_start {
-            return None;
-        }
         // A restart of the service is quicker than a move there and back.
-        let counts_at = since + situation.config.patience;
+        let counts_at = self.closed.1 + situation.config.patience;
         if situation.is_owner && now < counts_at {
             return Some(counts_at);
         }
@@ -165,6 +163,8 @@ impl OwnPorts {
 
         match situation.source {
             _ if *are_written => needed.clone_from(candidates),
+            // Only the owner's checks may name a port, and this node does not look for that.
+            Source::Owner(ports) if situation.binds => *needed = ports & candidates,
             Source::Owner(ports) => needed.clone_from(ports),
             Source::ThisHost => {
                 if !situation.open.is_empty() {

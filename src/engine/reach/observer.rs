@@ -79,8 +79,9 @@ impl Observer {
 
             let ports = VipPorts::new(&facts.config, view);
             let sockets = ports.sockets_of(owner);
-            let is_in_doubt =
-                self.failures > 0 || reports.missed_by(view.now) > 0 || ports.is_any_closed(owner);
+            let is_in_doubt = self.failures > 0
+                || reports.missed_by(view.now) > 0
+                || !ports.worse_sockets(owner).is_empty();
             let connects = is_in_doubt || self.connect_at <= view.now || sockets != self.tried_sockets;
             if !connects && facts.is_routed {
                 return;

@@ -61,9 +61,11 @@ impl Engine {
             let round = self.node.ports.pace.begin_round(now);
             for (from, mut targets) in targets {
                 for (position, target) in targets.iter_mut().enumerate() {
-                    if !self.must_connect(target, position, round) {
-                        target.ports.clear();
-                    }
+                    let (is_in_turn, PortTarget { node, address, ports }) =
+                        (self.is_in_turn(position, round), target);
+                    ports.retain(|(port, _)| {
+                        is_in_turn || self.node.ports.is_in_doubt(*node, (*address, *port).into())
+                    });
                 }
                 self.outbox.push(Action::TestPorts { from, targets });
             }
@@ -73,14 +75,13 @@ impl Engine {
         }
     }
 
-    /// T7. A witness's first target is also that of a member.
-    fn must_connect(&self, target: &PortTarget, position: usize, round: Round) -> bool {
-        let is_in_turn = match round {
+    /// T7: whether the round connects to the target at this position. A witness's first target is also that of a member.
+    fn is_in_turn(&self, position: usize, round: Round) -> bool {
+        match round {
             Round::ToNone => false,
             Round::ToFirst => position == 0 && !self.election.is_witness(self.me()),
             Round::ToAll => true,
-        };
-        is_in_turn || self.node.ports.is_in_doubt(target)
+        }
     }
 
     /// Whether this node owns a VIP in a subnet on which its adverts do not depend.

@@ -151,13 +151,11 @@ impl Ports {
         }
     }
 
-    /// T7: whether the target needs a connection in each round, because a test of any node has failed, or this node has made none.
-    pub(crate) fn is_in_doubt(&self, target: &PortTarget) -> bool {
+    /// T7: whether the port needs a connection in each round, because a test of any node has failed, or this node has made none.
+    pub(crate) fn is_in_doubt(&self, node: NodeId, socket: SocketAddr) -> bool {
         let has_passed =
-            |port| self.test_of(target.node, target.address, port).is_some_and(|it| it.passed_at.is_some());
-        self.table.doubted.contains(&target.node)
-            || !has_passed(0)
-            || !target.ports.iter().all(|(port, _)| has_passed(*port))
+            |port| self.test_of(node, socket.ip(), port).is_some_and(|it| it.passed_at.is_some());
+        self.table.doubted.contains(&(node, socket.port())) || !has_passed(0) || !has_passed(socket.port())
     }
 
     /// Whether the node has passed this node's tests since then, at those of these ports that count as open.
@@ -224,8 +222,8 @@ pub(crate) struct PortTable {
     of_nodes: BTreeMap<NodeId, Vec<Port>>,
     /// The best result of all nodes, by subnet and port.
     best: BTreeMap<(IpNet, u16), Access>,
-    /// The nodes of which any node reports a closed port.
-    pub doubted: BTreeSet<NodeId>,
+    /// The ports that any node reports as closed.
+    pub doubted: BTreeSet<(NodeId, u16)>,
     /// The addresses of other nodes from which this one gets no answer, whatever others get.
     pub silent_here: Vec<IpAddr>,
     /// All known addresses of nodes.
@@ -271,7 +269,7 @@ impl PortTable {
                     continue;
                 };
                 if test.socket.port() > 0 && !test.access.is_open() {
-                    doubted.insert(test.node);
+                    doubted.insert((test.node, test.socket.port()));
                 }
 
                 let result = (*observer != test.node, test.access);

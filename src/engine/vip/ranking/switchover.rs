@@ -147,13 +147,11 @@ impl<'a> Switchover<'a> {
             return Some(since);
         }
 
-        if self.ranking.place(target).is_some_and(|place| place.health.lacks < own.health.lacks) {
-            return Some(since);
-        }
-
         let view = self.fitness.view;
         let ports = self.fitness.ports();
-        let mut delay = self.fitness.config.preempt_delay;
+        let lacks_less =
+            self.ranking.place(target).is_some_and(|place| place.health.lacks < own.health.lacks);
+        let mut delay = if lacks_less { Duration::ZERO } else { self.fitness.config.preempt_delay };
         // T7: the last connection to the target may be 15 s old.
         if ports.is_untested(target) || (!self.has_problem() && ports.proof(target, since) != Proof::Passed) {
             delay = delay.max(MAX_TEST_TIME);
