@@ -178,7 +178,7 @@ fn socket_for_both_families_keeps_https_open() {
 }
 
 #[test]
-fn hook_of_the_next_owner_may_open_https() {
+fn hook_of_the_next_owner_may_open_https_if_the_vip_has_no_ports() {
     in_parallel(|| {
         let lab = pair();
         lab.nodes[1]
@@ -187,6 +187,7 @@ fn hook_of_the_next_owner_may_open_https() {
         reload_with(&lab.nodes[0], "server { listen 443; }");
         until_reported(&lab, "nginx on lb2 does not listen on 10.0.0.100:443");
 
+        ends(&lab, 1, "vip set 10.0.0.100 --no-ports", 0, "");
         ends(&lab, 1, "standby", 0, "a failover would close that port");
     });
 }

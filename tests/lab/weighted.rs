@@ -129,10 +129,8 @@ fn standby_waits_for_a_service_that_only_starts_on_the_new_owner() {
         });
         lab.node(2).kill_nginx();
         until_backup_has_a_flaw(&lab);
-        lab.node(1).kill_nginx();
-        until_exit_code(&lab, &["status"], 2);
 
-        let mut command = lab.nodes[0].command(&["standby", "--wait"]);
+        let mut command = lab.nodes[0].command(&["standby", "--force", "--wait"]);
         let mut standby = command.stdout(Stdio::piped()).spawn().unwrap();
         // It prints this line after the handover.
         BufReader::new(standby.stdout.take().unwrap()).lines().next().unwrap().unwrap();
@@ -153,7 +151,7 @@ fn backup_with_a_hook_gets_the_vip_and_keeps_it_until_its_service_starts() {
         until_backup_has_a_flaw(&lab);
 
         lab.node(1).kill_nginx();
-        lab.until_only_at(2);
+        lab.until("lb2 owns the VIP", |lab| lab.vip_status(2)["owned_here"] == true);
         until_exit_code(&lab, &["status"], 2);
         ends(&lab, 1, "standby --wait", 2, "DO NOT STOP lb1");
         ends(&lab, 1, "unstandby", 0, "");

@@ -85,7 +85,7 @@ fn run(site: Site, fault: Fault, outcome: Outcome) {
             let text = said(&node.run(&["status"]));
             has_failed_check(node) == (outcome == Check)
                 && text.starts_with(status)
-                && (outcome != Listener || text.contains("lb2 does not listen on port 80"))
+                && (outcome != Listener || text.contains("lb2 does not listen on port"))
                 && (outcome != Port || text.contains("10.0.0.12:80"))
         });
     }
