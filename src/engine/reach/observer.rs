@@ -98,8 +98,10 @@ impl Observer {
             if connects {
                 self.tried_sockets.clone_from(&sockets);
             }
+            // If the other host of a pair has just failed, questions to it would use up the takeover's budget for ARP.
+            let asks_members = connects || sockets.is_empty() || view.election.voters.other().is_none();
             let sockets = if connects { sockets } else { Vec::new() };
-            outbox.push(self.try_vip(owner, sockets, &facts.config, view));
+            outbox.push(self.try_vip(owner, sockets, asks_members, &facts.config, view));
         } else {
             self.forget_failures();
             self.next = view.now + interval;
@@ -187,10 +189,17 @@ impl Observer {
     }
 
     /// The action for one attempt.
-    fn try_vip(&self, owner: NodeId, sockets: Vec<SocketAddr>, config: &VipConfig, view: &View) -> Action {
+    fn try_vip(
+        &self,
+        owner: NodeId,
+        sockets: Vec<SocketAddr>,
+        asks_members: bool,
+        config: &VipConfig,
+        view: &View,
+    ) -> Action {
         let ports = VipPorts::new(config, view);
         let mut members = Vec::new();
-        for (node, peer) in view.election.active_peers(view.now) {
+        for (node, peer) in view.election.active_peers(view.now).filter(|_| asks_members) {
             let mut addresses = ports.addresses_of(node);
             if addresses.is_empty() {
                 addresses.extend(peer.record().map(|record| record.addr.ip()));
