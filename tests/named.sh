@@ -85,6 +85,9 @@ case "$target $name" in
         need haproxy:haproxy killall:psmisc
         measure bench::haproxy --test-threads 1
         ;;
+    'bench sites') ## Time and memory of the survey of 200 and 2,000 HTTPS sites
+        measure bench::nginx_sites --test-threads 1
+        ;;
     'bench planned') ## Slow pages lost in planned switchovers, beside keepalived
         measure bench::planned
         ;;

@@ -84,6 +84,8 @@ pub enum Request {
     WasUnchanged,
     /// If systemd is about to stop or restart the daemon, hand the VIPs over now. The answer comes once their connections have ended.
     HandOver,
+    /// List each site on each host.
+    Sites,
 }
 
 impl Request {
@@ -117,6 +119,7 @@ impl Request {
             | Request::History
             | Request::Owners
             | Request::Outages
+            | Request::Sites
             | Request::WasUnchanged
             | Request::HandOver
             | Request::Ranking { .. }
@@ -462,6 +465,8 @@ pub enum Response {
     Error(String),
     /// The answer to [`Request::WasUnchanged`].
     WasUnchanged(bool),
+    /// The answer to [`Request::Sites`].
+    Sites(crate::sites::SiteTable),
 }
 
 /// The owners of all VIPs if some members failed.

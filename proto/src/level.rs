@@ -20,6 +20,8 @@ impl Level {
     pub const GATEWAY_ANSWERS: Level = Level(6);
     /// Adds `vip.ports`, and the messages about the VIPs' ports.
     pub const PORTS: Level = Level(6);
+    /// Adds `check.host_sites`, and the exchange of sites.
+    pub const SITES: Level = Level(6);
     /// The level of this release.
     pub const NEWEST: Level = Level::FINISH_PORTS;
 }

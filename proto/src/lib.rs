@@ -27,6 +27,7 @@ pub mod reach;
 pub mod readiness;
 pub mod service;
 pub mod settings;
+pub mod sites;
 pub mod summary;
 pub mod token;
 pub mod units;

@@ -108,10 +108,16 @@ impl Problem {
         self.code == Problem::from(ProblemKind::StateUnwritable { node: "", error: "" }).code
     }
 
-    /// Whether this is [`ProblemKind::PortMissing`] or [`ProblemKind::PortLost`].
+    /// Whether it names a site that its subject would not serve, or soon will not.
     #[must_use]
-    pub fn is_missing_port(&self) -> bool {
-        self.code == Problem::from(ProblemKind::PortMissing { node: "", owner: "", socket: "" }).code
+    pub fn is_about_sites(&self) -> bool {
+        let (node, sites) = ("", "");
+        let kinds = [
+            ProblemKind::LacksSites { node, sites },
+            ProblemKind::OwnerLacksSites { node, sites, vip: "" },
+            ProblemKind::OldCertificate { node, sites, has_expired: true, time: "" },
+        ];
+        kinds.into_iter().any(|kind| Problem::from(kind).code == self.code)
     }
 
     fn class(&self) -> Option<&'static Class> {

@@ -22,7 +22,7 @@ mod sample;
 use self::change::{last_two, orders, priority, settings, token, vip, voter};
 use self::output::{log, print, prompt};
 use self::setup::{check, container, doctor, import, init, join, migrate, new_node, reset};
-use self::show::{config, events, explain, history, replay, simulate, top};
+use self::show::{config, events, explain, history, replay, simulate, sites, top};
 pub use self::show::{members, services, status};
 use crate::config::{Config, ConfigError, Source};
 use crate::daemon::keepalived::migration;
@@ -196,6 +196,7 @@ Exit codes:
   1  there is no terminal
   3  the daemon does not answer")]
     Top,
+    Sites(sites::Args),
     Services(services::Args),
     Explain(explain::Args),
     Events(events::Args),
@@ -389,6 +390,7 @@ pub fn main() -> u8 {
         Command::Remove(args) => voter::remove(&args, &paths.socket),
         Command::Members(args) => members::run(&args, &paths.socket),
         Command::Status(args) => status::run(&args, &paths.socket),
+        Command::Sites(args) => sites::run(&args, &paths.socket),
         Command::Services(args) => services::run(&args, &paths.socket),
         Command::Replay(args) => replay::run(&args),
         Command::Events(args) => events::run(&args, &paths.socket),

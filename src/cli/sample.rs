@@ -8,9 +8,13 @@ use haclusterd_proto::control::{
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::CheckState;
 use haclusterd_proto::service::{Forwarding, ServerState, ServiceState};
+use haclusterd_proto::sites::{MemberSites, SiteCell, SiteRow, SiteState, SiteTable};
 use haclusterd_proto::{Level, Role};
 
 const DAY_MS: u64 = 86_400_000;
+const DAY_S: i64 = 86_400;
+/// The time of [`sites`], in seconds since 1970.
+pub(crate) const SITES_AT: i64 = 1_800_000_000;
 
 /// Three healthy nodes. lb1 answers, and owns the only VIP, which has two addresses.
 pub(crate) fn three_nodes() -> Snapshot {
@@ -266,6 +270,7 @@ fn member(number: u8, base_priority: u8) -> Member {
         unreadable: false,
         second_address: None,
         silent_address: None,
+        sites: Some(MemberSites { first_expiry: Some(SITES_AT + 61 * DAY_S), ..MemberSites::default() }),
         awaits_results: false,
     }
 }
@@ -292,4 +297,26 @@ fn service() -> ServiceState {
             server(22, Health::Failed, None, "http: http://10.0.0.22:80/up: answered 502"),
         ],
     }
+}
+
+/// lb3 has missed a new site, and lb2 a renewal.
+pub(crate) fn sites() -> (Snapshot, SiteTable) {
+    let mut snapshot = three_nodes();
+    let lb3 = snapshot.members[2].sites.get_or_insert_default();
+    (lb3.lacking, lb3.first_lack, lb3.behind) =
+        (1, Some("shop.example.com:443".into()), vec!["lb1".into(), "lb2".into()]);
+
+    let hosts = ["lb1", "lb2", "lb3"].map(String::from);
+    let days = |days: i64| SiteCell { state: SiteState::Ok, expires: Some(SITES_AT + days * DAY_S) };
+    let without_tls = |state| SiteCell { state, expires: None };
+    let rows = [
+        ("shop.example.com:443", [days(89), days(89), without_tls(SiteState::Missing)]),
+        ("www.example.com:443", [days(61), days(12), days(61)]),
+        ("www.example.com:80", [without_tls(SiteState::Ok); 3]),
+    ];
+    let sites = rows.map(|(site, cells)| SiteRow {
+        site: site.into(),
+        hosts: hosts.iter().cloned().zip(cells).collect(),
+    });
+    (snapshot, SiteTable { hosts: hosts.into(), sites: sites.into() })
 }

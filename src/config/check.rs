@@ -122,6 +122,8 @@ pub struct Nginx {
     pub nonlocal_bind: bool,
     /// Warn this long before a certificate expires. `None`: that depends on its lifetime.
     pub certificate_warning: Option<Duration>,
+    /// Patterns for the sites that the hosts do not compare, in lower case.
+    pub host_sites: Vec<String>,
 }
 
 /// Starts nginx once after it has died, before its VIPs are handed over.

@@ -13,7 +13,7 @@ impl Config {
     pub(crate) fn ports_of(&self, vip: &Vip) -> PortConfig {
         let mut candidates = BTreeSet::from(WEB_PORTS);
         let mut patience = MIN_PATIENCE;
-        let mut are_binding = false;
+        let (mut are_binding, mut has_nginx) = (false, false);
 
         for check in self.checks.iter().filter(|check| self.counts_for(vip, check)) {
             patience = patience.max(check.interval * check.counting.fall);
@@ -21,7 +21,7 @@ impl Config {
                 Kind::Nginx(nginx) => {
                     candidates.extend(nginx.request.as_ref().map(|page| page.url.address.port()));
                     patience = patience.max(nginx.restart.as_ref().map(|it| it.timeout).unwrap_or_default());
-                    are_binding = true;
+                    has_nginx = true;
                 }
                 Kind::Http(http) => {
                     candidates.insert(http.url.address.port());
@@ -33,15 +33,17 @@ impl Config {
         }
 
         // A witness may have no checks. It tests the ports that the members list.
-        are_binding |= self.node.role == Role::Witness && !self.ignores_nginx(vip);
+        has_nginx |= self.node.role == Role::Witness && !self.ignores_nginx(vip);
+        are_binding |= has_nginx;
         match &vip.placement.ports {
             Some(ports) => PortConfig {
                 candidates: ports.clone(),
                 are_written: true,
                 are_binding: !ports.is_empty(),
                 patience,
+                has_nginx,
             },
-            None => PortConfig { candidates, are_written: false, are_binding, patience },
+            None => PortConfig { candidates, are_written: false, are_binding, patience, has_nginx },
         }
     }
 

@@ -21,9 +21,9 @@ use super::keepalived::{AS_KEEPALIVED, migration};
 use super::options::{End, Options};
 use super::report::alerts::{Alerts, Receivers};
 use super::report::command_log::CommandLog;
-use super::report::offers::OwnOffer;
 use super::report::owners::{self, Owners};
 use super::report::reports::{self, Reports};
+use super::report::site_exchange;
 use super::report::status::Status;
 use super::settings::active_config::ActiveConfig;
 use super::settings::reload::Reloader;
@@ -326,8 +326,8 @@ impl Background {
                     self.reloader.watch_file(&mut self.active);
                     self.reloader.propose_found_edit(&mut self.active).await;
                     self.active.retry_missing_parts();
-                    let offers = self.active.workers().checks().nginx_offers();
-                    self.reports.set_offer(OwnOffer::new(&offers, self.active.config()));
+                    let sites = self.active.workers().checks().nginx_sites();
+                    self.reports.set_sites(&sites, self.active.config());
                     self.active.workers().report_ports();
                 }
                 () = check_changed.notified() => self.active.workers().report_ports(),
@@ -547,6 +547,7 @@ impl Background {
             ToBackground::Work(Work::StorePorts(ports)) => {
                 self.node.writer.store("the VIPs' ports", move |dir| state::ports::store(dir, &ports));
             }
+            ToBackground::Work(Work::PublishSites(report)) => self.reports.publish_sites(&report),
             ToBackground::Work(Work::StoreMoves(moves)) => {
                 let wall = crate::io::sys::clock::wall();
                 self.node.writer.store("the moves", move |dir| state::moves::store(dir, &moves, wall));
@@ -568,6 +569,9 @@ impl Background {
             }
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&reports::REPORT) => {
                 self.reports.receive(from, &bytes);
+            }
+            ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&site_exchange::SITES) => {
+                self.reports.receive_sites(from, &bytes);
             }
             ToBackground::Stream { from, addr, bytes } => {
                 if let Err(bytes) = self.node.document.receive(from, bytes) {

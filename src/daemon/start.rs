@@ -278,6 +278,7 @@ impl Start {
         engine.standby = state::stands_by(dir);
         engine.moves = state::moves::load(dir, clock::wall());
         engine.known_ports = state::ports::load(dir);
+        engine.known_sites = state::sites::load(dir);
         engine.earlier_lease = match state::begin_lease(dir, config.cluster.timers.lease) {
             Ok(earlier) => earlier,
             Err(error) if grants_leases(&config, &cluster) => return Err(error.into()),

@@ -52,8 +52,17 @@ impl Workers {
             let status = status.clone();
             async move { status.snapshot().await }.boxed()
         };
-        let view =
-            web::View { ask: Arc::new(ask), events: node.events.clone(), owners: owners.history().clone() };
+        let core = node.core.clone();
+        let sites = move || {
+            let core = core.clone();
+            async move { core.ask(ToCore::Sites).await }.boxed()
+        };
+        let view = web::View {
+            ask: Arc::new(ask),
+            sites: Arc::new(sites),
+            events: node.events.clone(),
+            owners: owners.history().clone(),
+        };
         if let Some(warning) = local::missing_web_address(config) {
             tracing::warn!("{warning}");
         }

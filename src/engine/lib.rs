@@ -22,6 +22,7 @@
 //! | [`reach`] | whether clients reach a VIP |
 //! | `vip/` | all else that concerns one VIP, and the steps of those that are due |
 //! | [`vrrp`] | virtual routers |
+//! | `sites/` | which sites each host lacks, and which hosts are behind |
 //! | `voting/` | whether the voters can decide, and how a stopping one yields |
 //! | `inputs`, `adverts/`, `reach/port_tests`, `voting/updates`, `command/`, `forecast/`, `report/` | the methods of [`Engine`] |
 //! | `document/`, [`alerts`] | the cluster document and alerts; independent of [`Engine`] |
@@ -43,6 +44,7 @@ mod outbox;
 mod pair;
 pub mod reach;
 mod report;
+mod sites;
 mod text;
 pub mod time;
 mod view;
@@ -56,6 +58,7 @@ pub use document::{consensus, founding, membership};
 pub use election::{owner, peers, terms, voters};
 pub use interface::{Action, Config, Event, Input, KnownPorts, NodeServer, Stale, StoredMove, VipConfig};
 pub use node::{health, pool};
+pub use sites::{Listing, SiteOverview};
 pub use time::SELF_LEASE;
 pub use vip::cloud_calls;
 pub use vrrp::routers;
@@ -290,6 +293,7 @@ impl Engine {
         }
         if self.vips.are_all_due() || self.is_listening_due(now) {
             self.update_listening(now);
+            self.update_sites(now);
         }
         self.test_ports(now);
         self.update_hold_downs(now);
@@ -316,6 +320,7 @@ impl Engine {
         if has_new_owner {
             self.node.ports.pace.connect_to_all();
             self.update_listening(now);
+            self.update_sites(now);
         }
         if has_lapsed {
             self.note_lapse(now);

@@ -50,6 +50,7 @@ mod netns;
 mod network;
 mod new_key;
 mod nginx;
+mod nginx_sites;
 mod node;
 mod one_owner;
 mod one_writer;

@@ -1,8 +1,8 @@
 //! The status page in a real browser, which chromedriver controls.
 
-use crate::in_parallel;
 use crate::lab::Lab;
 use crate::net::{CLIENT, Net};
+use crate::{administration, in_parallel, nginx_sites};
 use serde_json::{Value, json};
 use std::cell::OnceCell;
 use std::process::{Child, Stdio};
@@ -106,5 +106,27 @@ fn status_page_shows_the_owner_and_updates_itself() {
         assert_eq!(browser.request("/execute/sync", &width), 360);
         lab.net.cut(1);
         lab.until("the page notices that its node is gone", |_| browser.text().starts_with("UNKNOWN"));
+    });
+}
+
+#[test]
+fn status_page_shows_each_site_on_each_host() {
+    in_parallel(|| {
+        let lab = administration::pair();
+        let node = &lab.nodes[0];
+        node.set_config(&(node.config() + "\n[web]\nlisten = \"10.0.0.11:9746\"\npage = true\n"));
+        node.must(&["reload"]);
+        let browser = Browser::open(&lab, "http://10.0.0.11:9746/");
+        nginx_sites::until_states(&lab, "*:80", &["ok", "ok"]);
+
+        nginx_sites::publish(node, &[("shop.test", 4000)]);
+        lab.until("the page shows the lack", |_| {
+            let text = browser.text();
+            text.contains("lb2 is behind lb1")
+                && text.contains("shop.test:443\t")
+                && text.contains(" days\tmissing")
+        });
+        let overflows = json!({ "script": "return document.body.scrollWidth > innerWidth", "args": [] });
+        assert_eq!(browser.request("/execute/sync", &overflows), false);
     });
 }

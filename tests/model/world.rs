@@ -272,6 +272,7 @@ fn engine(
         standby: false,
         moves: Vec::new(),
         known_ports: Default::default(),
+        known_sites: Default::default(),
         has_takeover_program: false,
         fenced: true,
         strict_health: true,

@@ -8,5 +8,6 @@ mod comparison;
 pub mod connections;
 pub mod documents;
 pub mod journals;
+mod nginx;
 pub mod sessions;
 pub mod world;

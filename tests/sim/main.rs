@@ -33,6 +33,7 @@ mod leases;
 mod liveness;
 mod many_links;
 mod many_vips;
+mod nginx_sites;
 mod observers;
 mod pace;
 mod pairs;

@@ -9,6 +9,7 @@ use crate::comparison;
 use crate::connections::{Firewall, PORT, SwitchPort};
 use crate::documents::{Backup, DocumentEvent, Keeper, SimDocument, Stored, stored};
 use crate::journals::Journals;
+use crate::nginx::Nginx;
 use crate::sessions::Sessions;
 use haclusterd_engine::cloud_calls::Purpose;
 use haclusterd_engine::consensus::Document;
@@ -172,6 +173,7 @@ pub struct Host {
     pub ports: Vec<u16>,
     /// The VIPs' ports, as stored on its disk.
     known_ports: KnownPorts,
+    pub(crate) nginx: Nginx,
     /// Number of connections of other nodes that have arrived there.
     pub tests: u32,
     pub accepted_tests: u32,
@@ -401,6 +403,7 @@ impl World {
                 firewall: Firewall::Open,
                 ports: vec![PORT],
                 known_ports: KnownPorts::new(),
+                nginx: Nginx::default(),
                 tests: 0,
                 accepted_tests: 0,
                 switch_port: SwitchPort::Forwards,
@@ -523,6 +526,7 @@ impl World {
             if let [10, 0, 0, _] = ip.octets() {
                 self.feed(at, Input::Subnets(vec![(address(at), 24)]));
             }
+            self.begin_sites(at);
         }
     }
 
@@ -575,6 +579,7 @@ impl World {
                 are_written: false,
                 are_binding: true,
                 patience: Duration::from_secs(2),
+                has_nginx: false,
             },
             ..VipConfig::new(
                 self.configured_id(at, vip),
@@ -606,6 +611,7 @@ impl World {
         let mut config = Config {
             moves: host.moves.clone(),
             known_ports: host.known_ports.clone(),
+            known_sites: host.nginx.published.as_deref().cloned().unwrap_or_default(),
             earlier_lease: host.granted,
             first_term: Some(host.first_term),
             strict_pair: self.plan.strict_pair,
@@ -1060,6 +1066,10 @@ impl World {
             }
             Action::StoreMoves(moves) => self.hosts[at].moves = moves,
             Action::StorePorts(ports) => self.hosts[at].known_ports = ports,
+            Action::PublishSites(report) => {
+                self.hosts[at].nginx.published = Some(report);
+                self.send_sites(at);
+            }
             Action::ProbePorts(vip, ports) => self.probe_ports(at, vip, &ports),
             Action::Dismiss(nodes) => self.hosts[at].dismissed = nodes,
             Action::SaveState(saved_state) => self.hosts[at].saved_state = Some(*saved_state),
@@ -1306,6 +1316,7 @@ impl World {
         let full: Vec<NodeId> = self.hosts.iter().filter(|host| host.is_disk_full).map(Host::id).collect();
         for at in 0..self.hosts.len() {
             self.gossip_from(at);
+            self.send_sites(at);
             if std::mem::replace(&mut self.hosts[at].unwritable, full.clone()) != full {
                 self.feed(at, Input::Unwritable(full.clone()));
             }

@@ -5,6 +5,7 @@ use crate::level::Level;
 use crate::member::CheckState;
 use crate::ranking::Rank;
 use crate::service::ServiceState;
+use crate::sites::MemberSites;
 use crate::summary::Summary;
 use crate::units::{BadUnit, Role};
 use serde::{Deserialize, Serialize};
@@ -197,9 +198,20 @@ pub struct Member {
     /// How `haclusterd remove` can remove it now. `None`: it is alive, or the voters would refuse.
     #[serde(default)]
     pub removal: Option<Removal>,
+    /// The sites of its nginx. `None`: it has not listed them.
+    #[serde(default)]
+    pub sites: Option<MemberSites>,
     /// It is alive, but may have a problem that no test has found yet, for example after a restart. Only the daemon knows it.
     #[serde(skip)]
     pub awaits_results: bool,
+}
+
+impl Member {
+    /// Whether it runs, and would not serve a site that a VIP needs.
+    #[must_use]
+    pub fn lacks_sites(&self) -> bool {
+        self.state == MemberState::Alive && self.sites.as_ref().is_some_and(|sites| sites.lacking > 0)
+    }
 }
 
 /// How a failed member can be removed.

@@ -298,30 +298,41 @@ catalog! {
         text: "{node} does not listen on {ports} of {vips}, so a failover would end a part of the service";
         fix: open_ports(node, ports);
     }
-    /// Within the delay, a new configuration usually reaches the nginx of all nodes.
-    PortMissing { node: &'a str, owner: &'a str, socket: &'a str } = "nginx_port_missing", Subject after 5000 ms {
+    /// `sites`: the first one, and the number of others. Within the delay, the node that had the VIP before lists its sites again.
+    OwnerLacksSites { node: &'a str, sites: &'a str, vip: &'a str } = "owner_lacks_sites", Subject after 5000 ms {
         subject: node;
-        text: "nginx on {node} does not listen on {socket} as it does on {owner}, so a failover would close that port; on \
-               {node}, compare the `listen` lines, read nginx's error log, and then run `{RELOAD_NGINX}`";
+        text: "{node} owns {vip}, but does not serve {sites}";
+        fix: copy_sites(node);
     }
-    PortLost { node: &'a str, previous: &'a str, socket: &'a str } = "nginx_port_missing", Subject after 5000 ms {
+    /// Within the delay, a change usually reaches all hosts.
+    LacksSites { node: &'a str, sites: &'a str } = "sites_lacking", Subject after 120_000 ms {
         subject: node;
-        text: "clients are refused at {socket}, because nginx on {node} does not listen there as it does on the previous owner \
-               {previous}; on {node}, compare the `listen` lines, read nginx's error log, and then run `{RELOAD_NGINX}`";
+        text: "{node} would not serve {sites} after a failover";
+        fix: copy_sites(node);
     }
-    /// `sites`: the first one, and the number of others. `time`: when its certificate ends.
-    OldCertificate { node: &'a str, sites: &'a str, has_expired: bool, time: &'a str, other: &'a str }
+    Behind { node: &'a str, ahead: &'a str } = "node_behind", Subject after 120_000 ms {
+        subject: node;
+        text: "{node} is behind: its nginx has a configuration that {ahead} has replaced";
+        fix: format!(
+            "copy nginx's files from {ahead} to {node}, and there run `{RELOAD_NGINX}`; if they are meant to differ: \
+             haclusterd clear-failures {ahead}"
+        );
+    }
+    /// `time`: when the first of these certificates ends.
+    OldCertificate { node: &'a str, sites: &'a str, has_expired: bool, time: &'a str }
         = "certificate_old", Subject after 5000 ms {
         subject: node;
-        text: "the certificate for {sites} on {node} {} at {time}, but {other} has a later one; on {node}, renew it, or \
-               copy that one and its key, and then run `{RELOAD_NGINX}`", if has_expired { "expired" } else { "expires" };
+        text: "the certificate for {sites} on {node} {} at {time}", if has_expired { "expired" } else { "expires" };
+        fix: format!(
+            "on {node}, renew it or copy a later one, and run `{RELOAD_NGINX}`; add an abandoned site to `host_sites` of the \
+             check of nginx"
+        );
     }
-    /// The same on the owner of `vip`, which `other` can serve.
-    ServesExpiredCertificate { node: &'a str, sites: &'a str, time: &'a str, other: &'a str, vip: &'a str }
-        = "certificate_old", Subject after 5000 ms {
+    /// Within the delay, an operator usually finishes an edit.
+    NginxFilesFail { node: &'a str, error: &'a str } = "nginx_files_fail", Subject after 60_000 ms {
         subject: node;
-        text: "the certificate for {sites} on {node} expired at {time}, but {other} has a later one; run `haclusterd move \
-               {vip} {other}`; on {node}, renew it and run `{RELOAD_NGINX}`; then run `haclusterd move {vip} auto`";
+        text: "nginx's files on {node} fail their test, so it may not start again: {error}";
+        fix: format!("on {node}, repair them until `nginx -t` passes");
     }
     Unchecked { node: &'a str } = "node_unchecked", Reporter {
         subject: node;
@@ -692,6 +703,13 @@ const DIFFERS: &str = "has other VIPs or timers than this node";
 
 fn clear_failures(node: &str) -> String {
     format!("once repaired, run `haclusterd clear-failures {node}`")
+}
+
+fn copy_sites(node: &str) -> String {
+    format!(
+        "compare the hosts with `haclusterd sites`, copy the files to {node}, and there run `{RELOAD_NGINX}`; add a site that belongs \
+         to one host to `host_sites` of the check of nginx"
+    )
 }
 
 fn open_ports(node: &str, ports: &str) -> String {

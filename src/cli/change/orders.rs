@@ -113,7 +113,6 @@ pub(in crate::cli) fn standby(args: &Standby, socket: &Path) -> u8 {
         Ok(snapshot) => node.map_or(snapshot.node, str::to_owned),
         Err(code) => return code,
     };
-    simulate::warn_of_missing_ports(socket);
 
     let earlier_warning = simulate::outage_without(&name, socket);
     if let Some(warning) = &earlier_warning
@@ -335,7 +334,6 @@ fn request_move(args: &Move, socket: &Path) -> u8 {
         Ok(vip) => vip.name.clone(),
         Err(reason) => return fail(&reason),
     };
-    simulate::warn_of_missing_ports(socket);
 
     let to = (args.node != AUTO).then(|| args.node.clone());
     if let Some(to) = &to

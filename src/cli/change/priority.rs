@@ -46,7 +46,6 @@ fn set(node: Option<&str>, priority: Priority, paths: &Paths) -> u8 {
         Ok(snapshot) => snapshot.node,
         Err(error) => return crate::cli::no_daemon(&error),
     };
-    crate::cli::show::simulate::warn_of_missing_ports(&paths.socket);
 
     if node.is_some_and(|node| node != own_name) || Running::load(&paths.socket).is_some() {
         return ask::request_and_print(

@@ -23,6 +23,7 @@ use crate::io::cluster::state;
 use crate::io::fence;
 use crate::io::sys::local;
 use haclusterd_proto::Role;
+use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::io::ErrorKind;
 use std::time::Duration;
 
@@ -241,7 +242,16 @@ fn run_checks(config: Config) -> u8 {
     print::text(&render(&results, lacks_role));
     // Does not wait for a thread that hangs in a check.
     runtime.shutdown_background();
+    if let Some(problem) = broken_nginx_files(&config) {
+        print::text(&format!("warning: {}\n", table::printable(&problem.text)));
+    }
     if results.iter().any(|first| has_failed(first) && !lacks_role(first)) { CHECK_FAILED } else { 0 }
+}
+
+/// The daemon only reports this after a minute.
+pub(in crate::cli) fn broken_nginx_files(config: &Config) -> Option<Problem> {
+    let error = &checks::error_in_nginx_files(config)?;
+    Some(ProblemKind::NginxFilesFail { node: &config.node.name, error }.into())
 }
 
 fn has_failed(first: &First) -> bool {

@@ -95,7 +95,9 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
                 [host::problems(&config, &paths.state_dir), check::programs::problems(&config)].concat();
             let mut of_daemon = daemon_problems(&snapshot, &paths.socket);
             of_daemon.retain(|problem| !of_host.contains(problem));
-            [of_host, of_daemon].concat()
+            let of_nginx = check::broken_nginx_files(&config).map(|problem| problem.text);
+            let of_nginx = of_nginx.filter(|text| !of_daemon.iter().any(|problem| problem.contains(text)));
+            [of_host, Vec::from_iter(of_nginx), of_daemon].concat()
         }
         // A daemon that runs a keepalived.conf has no configuration file, and neither has a new host.
         Err(_) if !paths.config.exists() => daemon_problems(&snapshot, &paths.socket),

@@ -8,6 +8,7 @@ pub mod members;
 pub(crate) mod replay;
 pub mod services;
 pub(super) mod simulate;
+pub(super) mod sites;
 pub mod status;
 pub(super) mod top;
 pub(super) mod when;

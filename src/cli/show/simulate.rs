@@ -40,7 +40,7 @@ pub(in crate::cli) fn run(args: &Args, socket: &Path) -> u8 {
         Output::Json => print::json(&forecast),
         _ => render(&args.down, &forecast),
     });
-    warn_of_missing_ports(socket);
+    warn_of_lacks(socket);
     if forecast.vips.iter().any(|vip| vip.new_owner.is_none()) { UNOWNED } else { 0 }
 }
 
@@ -52,11 +52,14 @@ pub(in crate::cli) fn forecast(down: Vec<String>, socket: &Path) -> Result<Forec
     })
 }
 
-/// Prints the ports that a node's nginx lacks. Neither the ranking nor a forecast considers them.
-pub(in crate::cli) fn warn_of_missing_ports(socket: &Path) {
+/// Prints the nodes that lack sites. They count as serving in a forecast.
+fn warn_of_lacks(socket: &Path) {
     let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT) else { return };
-    for problem in snapshot.summary().problems.iter().filter(|problem| problem.is_missing_port()) {
-        print::error(&format!("warning: {}", table::printable(&problem.text)));
+    for member in snapshot.members.iter().filter(|member| member.lacks_sites()) {
+        print::error(&format!(
+            "warning: {} lacks sites; see `haclusterd sites`",
+            table::printable(&member.name)
+        ));
     }
 }
 

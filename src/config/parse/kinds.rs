@@ -151,6 +151,7 @@ fn nginx(s: &mut Section<'_>, problems: &mut Problems<'_>, _: Option<SocketAddr>
         restart: restart.map(|command| Restart { command, timeout }),
         nonlocal_bind: s.get(problems, key::check::NONLOCAL_BIND),
         certificate_warning: s.read(problems, key::check::CERTIFICATE_WARNING),
+        host_sites: s.read(problems, key::check::HOST_SITES).unwrap_or_default(),
     })))
 }
 

@@ -45,6 +45,16 @@ pub(crate) fn name(text: &str) -> Result<String, Fault> {
         .map_err(|_| Fault::new(format!("{text:?} is not a node name"), remedy))
 }
 
+/// The name of a site, perhaps with a port, in which `*` stands for any text.
+pub(crate) fn site_pattern(text: &str) -> Result<String, Fault> {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "*.-_:".contains(c);
+    if text.is_empty() || !text.chars().all(is_allowed) || text.contains("**") {
+        let remedy = "write it as `haclusterd sites` shows it, for example \"old.example.com\", \"*.lan\" or \"*:9113\"";
+        return Err(Fault::new(format!("{text:?} is not the name of a site"), remedy));
+    }
+    Ok(text.to_ascii_lowercase())
+}
+
 pub(crate) fn role(text: &str) -> Result<Role, Fault> {
     text.parse::<Role>().map_err(|_| Fault::expected("member or witness", text))
 }

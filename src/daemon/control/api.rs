@@ -115,13 +115,17 @@ impl ControlApi {
                 let found = snapshot.vips.into_iter().find(|row| row.name == vip);
                 Response::Ranking(found.map(|row| row.ranking).unwrap_or_default())
             }
+            Request::Sites => match self.node.core.ask(ToCore::Sites).await {
+                Some(overview) => Response::Sites(overview.table().clone()),
+                None => Response::Error(NO_ANSWER.into()),
+            },
             Request::Owners => Response::Owners(self.owners.history().last(usize::MAX)),
             Request::Outages => Response::Outages(self.owners.history().outages()),
             Request::TestAlert => {
                 self.receivers.test(&self.status).await.map_or_else(Response::Error, Response::Done)
             }
             Request::Priority(priority) => self.change(Change::Priority(priority)).await,
-            Request::On { node, request } => self.remote.ask(&node, *request).await,
+            Request::On { node, request } => node_commands::ask_other(&self.remote, &node, *request).await,
             Request::Tokens(request) => tokens::answer(&self.node, request).await,
             Request::Events { after } => Response::Events(self.node.events.after(after)),
         }

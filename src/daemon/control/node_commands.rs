@@ -1,17 +1,21 @@
 //! Operators' commands for this node that take more than one question to the engine.
 
+use crate::daemon::cluster::remote::{self, Remote};
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore, Wait};
 use crate::daemon::handles::Handles;
 use crate::daemon::report::status::Status;
 use crate::engine::Input;
 use crate::io::cluster::state;
-use haclusterd_proto::control::{MemberState, NodeCommand, Response};
+use haclusterd_proto::control::{MemberState, NodeCommand, Request, Response};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Within this time, all nodes learn of a port or a site that a script has just opened.
+const MAX_REMOTE_WAIT: Duration = Duration::from_secs(5);
 /// How long `leave` waits for the voters to accept or refuse a daemon that has just started.
 const MAX_COPY_WAIT: Duration = Duration::from_secs(12);
 
@@ -51,9 +55,23 @@ async fn carry_out(node: &Handles, command: &NodeCommand, wait: Wait) -> Command
     }
 }
 
+/// Has another node answer a request. It can only wait briefly for a next owner, so this node asks again after such a wait.
+pub(super) async fn ask_other(remote: &Remote, name: &str, request: Request) -> Response {
+    let may_wait = matches!(request, Request::Node(NodeCommand::Standby { on: true, .. }));
+    let began = Instant::now();
+    loop {
+        let asked_at = Instant::now();
+        let response = remote.ask(name, request.clone()).await;
+        let has_waited = may_wait && asked_at.elapsed() >= remote::MAX_READY_WAIT;
+        if !has_waited || !matches!(response, Response::Error(_)) || began.elapsed() >= MAX_REMOTE_WAIT {
+            return response;
+        }
+    }
+}
+
 /// Whether the voters take another host for this node.
 async fn is_copy(node: &Handles) -> Result<bool, String> {
-    let began = tokio::time::Instant::now();
+    let began = Instant::now();
     while began.elapsed() < MAX_COPY_WAIT {
         if let Some(is_copy) = node.core.ask(ToCore::IsCopy).await.ok_or(NO_ANSWER)? {
             return Ok(is_copy);

@@ -10,7 +10,8 @@ use haclusterd_proto::{ClusterId, Incarnation, NodeId};
 use ipnet::IpNet;
 use std::time::Duration;
 
-/// The engine's configuration. The caller sets `standby`, `moves`, `known_ports`, `earlier_lease`, `first_term` and `fenced`, which do not depend on the
+/// The engine's configuration. The caller sets `standby`, `moves`, `known_ports`, `known_sites`,
+/// `earlier_lease`, `first_term` and `fenced`, which do not depend on the
 /// configuration file. `networks`: this host's own, each with its interface.
 pub(in crate::daemon) fn engine_config(
     config: &Config,
@@ -72,6 +73,7 @@ pub(in crate::daemon) fn engine_config(
         standby: false,
         moves: Vec::new(),
         known_ports: Default::default(),
+        known_sites: Default::default(),
         has_takeover_program: config.runs_program_at_takeover(),
         fenced: false,
         strict_health: config.cluster.strict_health,

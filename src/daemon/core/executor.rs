@@ -70,6 +70,7 @@ pub(crate) enum Work {
     StoreTerm(Term),
     StoreMoves(Vec<haclusterd_engine::StoredMove>),
     StorePorts(haclusterd_engine::KnownPorts),
+    PublishSites(std::sync::Arc<haclusterd_proto::sites::SiteReport>),
     /// Run the hooks for this change.
     Notify(Box<StateChange>),
     /// The next changes for the hooks belong to this configuration.
@@ -561,6 +562,7 @@ impl Executor {
                 (self.work)(Work::Dismiss(nodes));
             }
             Action::SaveState(state) => (self.work)(Work::SaveState(state)),
+            Action::PublishSites(report) => (self.work)(Work::PublishSites(report)),
             Action::StorePorts(ports) => (self.work)(Work::StorePorts(ports)),
             Action::StoreMoves(moves) => (self.work)(Work::StoreMoves(moves)),
             Action::StoreTerm(ceiling) => (self.work)(Work::StoreTerm(ceiling)),

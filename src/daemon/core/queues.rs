@@ -64,6 +64,7 @@ pub(in crate::daemon) enum ToCore {
     Voters(VoterRequest, oneshot::Sender<CommandResult>),
     /// The answer `None` means that nothing was done, because the command must wait.
     NodeCommand(NodeCommand, Wait, oneshot::Sender<Option<CommandResult>>),
+    Sites(oneshot::Sender<std::sync::Arc<engine::SiteOverview>>),
     /// See [`engine::Engine::is_copy`].
     IsCopy(oneshot::Sender<Option<bool>>),
     /// See [`engine::Engine::other_voter_may_serve`].

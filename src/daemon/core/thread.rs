@@ -474,6 +474,7 @@ impl Core {
             ToCore::OtherMayServe(answer) => {
                 let _ = answer.send(self.engine.other_voter_may_serve(clock::now()));
             }
+            ToCore::Sites(answer) => drop(answer.send(self.engine.sites())),
             ToCore::IsCopy(answer) => drop(answer.send(self.engine.is_copy(clock::now()))),
             ToCore::Forecast(down, answer) => drop(answer.send(self.engine.forecast(&down, clock::now()))),
             ToCore::Reload(config) => {

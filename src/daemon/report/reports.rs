@@ -4,9 +4,10 @@
 //! changes, to each one that connects, and from time to time. No grant depends on it.
 
 use super::file_kinds::FileKinds;
-use super::offers::{MissingPorts, Offered, OwnOffer, VipOwners};
+use super::own_sites::{self, OwnSites};
 use super::problems;
 use super::problems::{InheritedAges, ProblemAges};
+use super::site_exchange::{SITES, SiteExchange};
 use crate::config::Config;
 use crate::config::settings::show::Sources;
 use crate::daemon::cluster::packed;
@@ -14,12 +15,14 @@ use crate::daemon::core::queues::ToCore;
 use crate::daemon::handles::Handles;
 use crate::engine::Input;
 use crate::engine::alerts::Told;
-use crate::io::api::history::History;
+use crate::io::checks::nginx::SiteFacts;
+use crate::io::cluster::state;
 use crate::io::locked;
 use crate::io::sys::clock;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
+use haclusterd_proto::sites::SiteReport;
 use haclusterd_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,8 +65,8 @@ pub(crate) struct Report {
     pub aged_at: Option<Instant>,
     /// The node's receivers of alerts, by labels such as `hook chat`, each with the last alert that it has got.
     pub alerts: BTreeMap<String, Told>,
-    /// The ports and certificates of the node's nginx.
-    pub nginx: Offered,
+    /// The version of the node's [`SiteReport`]. `None`: it has none.
+    pub sites: Option<u64>,
     /// The node runs a keepalived.conf. `None`: its release does not say.
     pub has_keepalived_conf: Option<bool>,
     /// See [`Config::has_only_weights`]. False if its release does not say.
@@ -88,7 +91,7 @@ impl Report {
             asks: self.asks,
             has_keepalived_conf: self.has_keepalived_conf,
             has_only_weights: self.has_only_weights,
-            nginx: self.nginx.bounded(),
+            sites: self.sites,
             digests: digests.collect(),
             overrides: bound(self.overrides, MAX_LABEL),
             problems: bound(self.problems, MAX_PROBLEM),
@@ -130,7 +133,7 @@ impl Report {
             &self.notes,
             warnings,
             &self.alerts,
-            &self.nginx,
+            self.sites,
             self.has_keepalived_conf,
             self.has_only_weights,
         )
@@ -159,19 +162,6 @@ pub(in crate::daemon) enum Finder {
     Alerts,
 }
 
-/// The parts of [`Report::notes`].
-#[derive(Default)]
-struct Notes {
-    of_file: Vec<String>,
-    of_sites: Vec<String>,
-}
-
-impl Notes {
-    fn all(&self) -> Vec<String> {
-        [&self.of_file[..], &self.of_sites].concat()
-    }
-}
-
 /// The problems of this node, and the reports of all nodes.
 pub(in crate::daemon) struct Reports {
     node: Arc<Handles>,
@@ -181,9 +171,10 @@ pub(in crate::daemon) struct Reports {
     /// The ages of this node's own problems, and of those in the summary.
     ages: Mutex<[ProblemAges; 2]>,
     inherited: Mutex<InheritedAges>,
-    offer: Mutex<OwnOffer>,
-    missing_ports: Mutex<MissingPorts>,
-    notes: Mutex<Notes>,
+    own_sites: Mutex<OwnSites>,
+    site_exchange: Mutex<SiteExchange>,
+    /// `None`: this daemon has stored none.
+    stored_sites: Mutex<Option<SiteReport>>,
     /// The last [`Input::Unwritable`].
     unwritable: Mutex<Vec<NodeId>>,
     started: Instant,
@@ -197,9 +188,9 @@ impl Reports {
             found: Mutex::default(),
             ages: Mutex::default(),
             inherited: Mutex::default(),
-            offer: Mutex::default(),
-            missing_ports: Mutex::default(),
-            notes: Mutex::default(),
+            own_sites: Mutex::default(),
+            site_exchange: Mutex::default(),
+            stored_sites: Mutex::default(),
             unwritable: Mutex::default(),
             started: Instant::now(),
         }
@@ -216,12 +207,11 @@ impl Reports {
 
     /// Reports this node's file, and the parts of its configuration that are not in force.
     pub(crate) fn set_file(&self, sources: &Sources<'_>, problems: Vec<String>, notes: Vec<String>) {
-        locked(&self.notes).of_file = notes;
         self.change(|report| {
             report.digests = sources.digests();
             report.overrides = sources.overrides();
             report.problems = problems;
-            report.notes = locked(&self.notes).all();
+            report.notes = notes;
         });
     }
 
@@ -244,29 +234,35 @@ impl Reports {
         FileKinds::new(document, |node| reports.get(&node)?.has_keepalived_conf)
     }
 
-    /// Reports the ports and certificates of this node's nginx.
-    pub(crate) fn set_offer(&self, offer: OwnOffer) {
-        self.change(|report| report.nginx = offer.offered());
-        *locked(&self.offer) = offer;
+    /// Tells the engine what the checks of nginx know about this host's sites, if that is news.
+    pub(crate) fn set_sites(&self, facts: &[SiteFacts], config: &Config) {
+        if let Some(listing) = locked(&self.own_sites).update(facts, config, clock::wall()) {
+            self.node.core.send(ToCore::Input(Input::Listed(listing)));
+        }
     }
 
-    /// What the other nodes' nginx has, and this node's lacks. Missing sites become notes.
-    fn offer_problems(&self, snapshot: &Snapshot, history: Option<&History>) -> Vec<Problem> {
-        let reports = locked(&self.by_node);
-        let others: BTreeMap<&str, &Offered> = of_alive_members(&reports, snapshot)
-            .filter(|(member, _)| !member.is_self)
-            .map(|(member, report)| (&*member.name, &report.nginx))
-            .collect();
-        let owners = snapshot.vips.iter().map(|vip| VipOwners::of(vip, history, clock::wall_ms()));
+    /// Performs [`Action::PublishSites`](crate::engine::Action::PublishSites).
+    pub(crate) fn publish_sites(&self, sites: &SiteReport) {
+        let version = locked(&self.site_exchange).publish(sites);
+        self.change(|report| report.sites = version);
 
-        let own = locked(&self.offer);
-        let present = snapshot.vips.iter().filter_map(|vip| Some((&*vip.name, vip.owner.as_deref()?)));
-        let mut notes = own.missing_sites(present, &others);
-        notes.extend(own.expired_everywhere(&others, clock::wall()));
-        locked(&self.notes).of_sites = notes;
+        let lasting = SiteReport { surveyed_by: None, ..sites.clone() };
+        if locked(&self.stored_sites).replace(lasting.clone()).as_ref() != Some(&lasting) {
+            self.node.writer.store("the sites", move |dir| state::sites::store(dir, &lasting));
+        }
+    }
 
-        let port = locked(&self.missing_ports).update(&own, owners, &others);
-        port.into_iter().chain(own.old_certificate(&others, &snapshot.vips, clock::wall())).collect()
+    /// Handles a message that begins with [`SITES`].
+    pub(crate) fn receive_sites(&self, from: NodeId, bytes: &[u8]) {
+        let mut exchange = locked(&self.site_exchange);
+        if bytes == [SITES] {
+            for part in exchange.parts() {
+                // The node asks again after the next report.
+                let _ = self.node.transport.stream_in_bulk(from, part.clone());
+            }
+        } else if let Some(report) = exchange.receive(from, bytes) {
+            self.node.core.send(ToCore::Input(Input::Sites(from, Arc::new(report))));
+        }
     }
 
     /// Reports the last alert that each of this node's receivers has got.
@@ -289,19 +285,16 @@ impl Reports {
     }
 
     /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
-    pub(crate) fn summarize(
-        &self,
-        mut own: Vec<Problem>,
-        snapshot: &mut Snapshot,
-        history: Option<&History>,
-    ) {
-        own.extend(self.offer_problems(snapshot, history));
+    pub(crate) fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
+        own.extend(locked(&self.own_sites).problems(snapshot, clock::wall()));
         self.file_kinds().correct(snapshot, &mut own);
         snapshot.cluster.nodes_with_only_weights = self.nodes_with_only_weights(snapshot);
         let [own_ages, other_ages] = &mut *locked(&self.ages);
         own_ages.fill(&mut own);
         own.retain(Problem::is_visible);
         let all = self.share_problems(own, snapshot);
+        let notes = own_sites::notes(snapshot, &all);
+        snapshot.cluster.differences.extend(notes);
         self.tell_unwritable();
         snapshot.warnings = all.iter().filter(|it| it.fix.is_none()).map(|it| it.text.clone()).collect();
         let mut health = snapshot.summary_with(all);
@@ -369,6 +362,10 @@ impl Reports {
             self.send(from, false);
         }
 
+        if report.sites.is_some_and(|version| locked(&self.site_exchange).lacks(from, version)) {
+            let _ = self.node.transport.stream_to(from, vec![SITES]);
+        }
+
         // Only this node's own removal may end its alerts.
         report.warnings.retain(|problem| !problem.is_removal());
 
@@ -381,6 +378,7 @@ impl Reports {
         let document = &self.node.document.newest().document;
         let members: BTreeSet<NodeId> = document.members.iter().map(|member| member.node()).collect();
         locked(&self.by_node).retain(|node, _| *node == self.node.identity.node || members.contains(node));
+        locked(&self.site_exchange).retain(|node| members.contains(node));
     }
 
     /// Tells the cluster document and the engine which nodes cannot store their state.
@@ -404,10 +402,7 @@ impl Reports {
     fn share_problems(&self, own: Vec<Problem>, snapshot: &mut Snapshot) -> Vec<Problem> {
         let reported =
             own.iter().filter(|problem| problem.scope() != Some(Scope::Everywhere)).cloned().collect();
-        self.change(|report| {
-            report.warnings = reported;
-            report.notes = locked(&self.notes).all();
-        });
+        self.change(|report| report.warnings = reported);
         let reports = locked(&self.by_node);
         let all: Vec<_> = of_alive_members(&reports, snapshot).collect();
         // A report has only the first problems.

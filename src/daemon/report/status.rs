@@ -117,9 +117,8 @@ impl Status {
         }
         let mut own: Vec<Problem> = snapshot.contact_problem().into_iter().chain(problems).collect();
         own.extend(self.hooks.problems().into_iter().chain(self.reports.found_by(Finder::Alerts)));
-        let history = self.history.get().map(Arc::as_ref);
-        self.reports.summarize(own, &mut snapshot, history);
-        if let Some(history) = history {
+        self.reports.summarize(own, &mut snapshot);
+        if let Some(history) = self.history.get() {
             backdate(&mut snapshot, history, clock::wall_ms());
         }
         Some(snapshot)

@@ -47,7 +47,7 @@ impl Engine {
         }
 
         let view = self.view(now);
-        let is_in_force = members(&view).all(|node| view.of(node).has_level(Level::PORTS));
+        let is_in_force = view.other_members().all(|node| view.of(node).has_level(Level::PORTS));
         let of_routers = PortConfig { candidates: WEB_PORTS.into(), ..PortConfig::default() };
 
         let (mut all, mut deadline, mut changed) = (BTreeMap::new(), None, Vec::new());
@@ -186,12 +186,6 @@ impl Engine {
     }
 }
 
-/// The other nodes that have neither left nor been removed.
-fn members<'a>(view: &'a View) -> impl Iterator<Item = NodeId> + 'a {
-    let nodes = view.peers().filter(|peer| !peer.has_left()).map(|peer| peer.node());
-    nodes.filter(|node| !view.election.voters.is_removed(*node) && !view.election.is_replaced(*node))
-}
-
 /// See [`OwnPorts::update`].
 fn update(ports: &mut OwnPorts, served: &Served, is_in_force: bool, view: &View) -> Option<Instant> {
     let node = view.node;
@@ -204,7 +198,8 @@ fn update(ports: &mut OwnPorts, served: &Served, is_in_force: bool, view: &View)
         None => Source::Nobody,
     };
 
-    let is_elsewhere = |port| is_shared && members(view).any(|other| may_have(other, served.id, port, view));
+    let is_elsewhere =
+        |port| is_shared && view.other_members().any(|other| may_have(other, served.id, port, view));
     let situation = Situation {
         config: served.config,
         open: node.listening.open(&served.config.candidates, served.ips),

@@ -7,8 +7,8 @@ use crate::view::{PeerFacts, View};
 use crate::vip::ranking::{Fitness, Ranking};
 use crate::vip::{Vip, Vips};
 use crate::voting::majority::Majority;
-use haclusterd_proto::MacAddr;
 use haclusterd_proto::control::Degree;
+use haclusterd_proto::{MacAddr, NodeId};
 
 /// Judges the move of one VIP to one node.
 pub(super) struct MoveJudge<'a> {
@@ -43,7 +43,9 @@ impl<'a> MoveJudge<'a> {
         }
 
         // The last port test, or the last list of listeners, may be older than the service.
-        if !force && (self.fitness.may_open_soon(node) || self.proof() != Proof::Passed) {
+        let may_change =
+            self.fitness.may_open_soon(node) || self.fitness.may_change_sites(self.owner(), node);
+        if !force && (may_change || self.proof() != Proof::Passed) {
             return true;
         }
 
@@ -91,7 +93,7 @@ impl<'a> MoveJudge<'a> {
         Ok(format!("{name} moves to {to}; from now on, answers of {} for it are ignored", hosts.join(", ")))
     }
 
-    /// Why the target's ports or links are worse than the owner's. `None`: they are not.
+    /// Why the target's ports, sites or links are worse than the owner's. `None`: they are not.
     fn port_obstacle(&self, of_owner: Option<Degree>) -> Option<String> {
         let node = self.target.node();
         if let Some(why) = self.fitness.blockage(node)
@@ -103,11 +105,11 @@ impl<'a> MoveJudge<'a> {
             return Some(FAILED_TEST.into());
         }
 
-        let accepted = self.ranking.owner().map_or(0, |owner| owner.health.lacks);
-        if self.target.lacks(self.vip.id()).count() <= accepted {
-            return None;
-        }
-        Some(self.fitness.closed_ports(node)?.to_string())
+        Some(self.fitness.loss(self.owner(), node)?.to_string())
+    }
+
+    fn owner(&self) -> Option<NodeId> {
+        self.ranking.owner().map(|owner| owner.node)
     }
 
     /// Whether the target has passed the command's port test. An owner needs none.

@@ -115,6 +115,7 @@ impl Engine {
             NodeCommand::ClearFailures => {
                 self.node.health.clear_failures();
                 self.node.listening.vips.values_mut().for_each(OwnPorts::forget);
+                self.node.sites.forget();
                 for vip in self.vips.change_all() {
                     vip.forget_failures(now);
                 }

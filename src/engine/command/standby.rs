@@ -33,10 +33,10 @@ pub(crate) struct Trial {
 /// `ready`: only nodes that could own it at once.
 fn has_successor(vip: &Vip, ready: bool, view: &View) -> bool {
     let ranking = vip.rank_now(view);
-    let own = ranking.own().health;
-    Outlook::present(view)
-        .first_without(Some(view.me()), &ranking, ready)
-        .is_some_and(|place| place.health.failure() <= own.failure() && place.health.lacks <= own.lacks)
+    Outlook::present(view).first_without(Some(view.me()), &ranking, ready).is_some_and(|place| {
+        place.health.failure() <= ranking.own().health.failure()
+            && vip.fitness(view).loss(Some(view.me()), place.node).is_none()
+    })
 }
 
 /// The node that would get the VIP now.
@@ -138,15 +138,14 @@ impl<'a> StandbyJudge<'a> {
         }
     }
 
-    /// Why the ports of the VIP's next owner speak against it. `None`: they do not.
+    /// Why the ports or sites of the VIP's next owner speak against it. `None`: they do not.
     fn port_obstacle(&self, vip: &Vip, next: NodeId) -> Option<String> {
         let fitness = vip.fitness(self.view);
         if fitness.ports().proof_for_command(next) == Proof::Failed {
             return Some(FAILED_TEST.into());
         }
 
-        let lacks = |node| self.view.of(node).lacks(vip.id()).count();
-        if lacks(next) > lacks(self.view.me()) { Some(fitness.closed_ports(next)?.to_string()) } else { None }
+        Some(fitness.loss(Some(self.view.me()), next)?.to_string())
     }
 
     /// Whether a VIP of this node has a successor that could not take over at once.
@@ -155,7 +154,10 @@ impl<'a> StandbyJudge<'a> {
         let is_any_starting = view.peers().any(PeerFacts::is_getting_ready);
 
         for vip in self.held() {
-            if proof(vip, view) != Proof::Passed {
+            let (fitness, next) = (vip.fitness(view), next_owner(vip, view));
+            if proof(vip, view) != Proof::Passed
+                || next.is_some_and(|next| fitness.may_change_sites(Some(view.me()), next))
+            {
                 return true;
             }
             if view.admits_new_owners() && has_successor(vip, true, view) {
@@ -163,7 +165,6 @@ impl<'a> StandbyJudge<'a> {
             }
 
             // The last port test, or the last list of listeners, may be older than the service.
-            let fitness = vip.fitness(view);
             let is_any_blocked = view.peers().any(|peer| fitness.may_open_soon(peer.node()));
             if is_any_starting || is_any_blocked || has_successor(vip, false, view) {
                 return true;

@@ -12,6 +12,7 @@ pub(crate) mod vrrp;
 
 use crate::addresses::Verify;
 use crate::hooks::StateChange;
+use crate::sites::Listing;
 use crate::time::{Instant, Timers};
 use checks::{CheckConfig, Outcome, Track};
 use cloud::{Call, CallResult};
@@ -21,6 +22,7 @@ use haclusterd_proto::control::{NodeCommand, VoterRequest};
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::reach::PortTest;
+use haclusterd_proto::sites::SiteReport;
 use haclusterd_proto::{AddrId, ClusterId, Incarnation, MacAddr, NodeId, Priority, Role, Term, VipId};
 use reach::{Attempt, PortConfig, PortTarget, Traffic};
 use serde::{Deserialize, Serialize};
@@ -195,6 +197,9 @@ pub struct Config {
     /// The last [`Action::StorePorts`] of an earlier incarnation.
     #[serde(default)]
     pub known_ports: KnownPorts,
+    /// The last [`Action::PublishSites`] of an earlier incarnation.
+    #[serde(default)]
+    pub known_sites: SiteReport,
     /// A program on this host learns of each takeover, so it may start the service.
     #[serde(default)]
     pub has_takeover_program: bool,
@@ -263,6 +268,10 @@ pub enum Input {
     Macs(Vec<MacAddr>),
     /// Where programs listen on ports that a VIP could have. A socket for both families counts as two.
     Sockets(Vec<SocketAddr>),
+    /// What is known about the sites of this host's nginx.
+    Listed(Listing),
+    /// The last [`Action::PublishSites`] of another node.
+    Sites(NodeId, Arc<SiteReport>),
     /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.
     RealServers(Vec<(VipId, IpAddr)>),
     /// The result of [`Action::CallCloud`].
@@ -600,6 +609,8 @@ pub enum Action {
     StoreMoves(Vec<StoredMove>),
     /// Store these ports instead of all earlier ones.
     StorePorts(KnownPorts),
+    /// Store this report, and send it to all members, also to those that connect later.
+    PublishSites(Arc<SiteReport>),
     /// Run the hooks for this change.
     Notify(Box<StateChange>),
     /// Add this to the history, with the present time.
@@ -657,6 +668,7 @@ impl Config {
             standby: false,
             moves: Vec::new(),
             known_ports: KnownPorts::new(),
+            known_sites: SiteReport::default(),
             has_takeover_program: false,
             fenced: true,
             strict_health: true,

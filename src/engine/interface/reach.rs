@@ -20,6 +20,9 @@ pub struct PortConfig {
     pub are_binding: bool,
     /// T3: for how long they may be closed on the owner.
     pub patience: Duration,
+    /// A check of nginx counts for the VIP, so the hosts' sites are compared.
+    #[serde(default)]
+    pub has_nginx: bool,
 }
 
 /// The ports at which these listening sockets accept connections to the address.

@@ -18,6 +18,7 @@ mod stalls;
 use crate::election::Election;
 use crate::interface::Config;
 use crate::reach::ports::Ports;
+use crate::sites::Sites;
 use crate::text::reason::OwnerReason;
 use crate::time::Instant;
 use haclusterd_proto::VipId;
@@ -63,6 +64,9 @@ pub(crate) struct Node {
     /// Which ports the VIPs have, and whether this host listens there.
     #[serde(skip)] // the model's VIPs have no ports
     pub listening: Listening,
+    /// The sites of all nodes.
+    #[serde(skip)] // the model's VIPs have no sites
+    pub sites: Sites,
     /// Which ports of the nodes are open.
     #[serde(skip)] // no host of the model connects to another
     pub ports: Ports,
@@ -97,6 +101,7 @@ impl Node {
             host: Host::default(),
             gateway: gateway::Gateway::default(),
             listening: Listening { stored: config.known_ports.clone(), ..Listening::default() },
+            sites: Sites::resumed(&config.known_sites),
             ports: Ports::default(),
             readiness: Readiness::default(),
             stalls: Default::default(),

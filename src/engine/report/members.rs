@@ -86,6 +86,7 @@ impl<'a> MemberList<'a> {
             priority: record.priority,
             hold_down_ms: (!held_down.is_zero()).then_some(ms(held_down)),
             failure: peer.failure(),
+            sites: self.view.node.sites.overview.member(node).cloned(),
             awaits_results: state == MemberState::Alive && awaits_results(node, self.vips, self.view),
             unchanged_ms: ms(self.view.now.since(peer.changed_at())),
             checks: record.checks.clone(),

@@ -1,13 +1,15 @@
 //! Finds the problems that only the engine knows of.
 
+use crate::sites::Lack;
 use crate::text::reason::Blockage;
 use crate::view::View;
-use crate::vip::Vips;
+use crate::vip::{Vip, Vips};
 use crate::voting::majority::Majority;
 use crate::vrrp::routers::VirtualRouters;
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::ports::{self, Grade};
 use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::sites::SiteState;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -48,6 +50,7 @@ impl<'a> Warnings<'a> {
         warnings.extend(self.one_way_warning());
         warnings.extend(self.port_warnings());
         warnings.extend(self.listener_warnings());
+        warnings.extend(self.site_warnings());
         warnings.extend(self.vips.iter().flat_map(|vip| vip.warnings(view)));
         warnings.extend(self.routers.iter().filter_map(|router| router.conflict(now)));
         for router in self.routers.iter().filter(|router| self.vips.get(router.id()).is_none()) {
@@ -174,6 +177,30 @@ impl<'a> Warnings<'a> {
                 true => ProblemKind::PortsClosed { node, vips, ports }.into(),
                 false => ProblemKind::PortsLacking { node, vips, ports }.into(),
             });
+        }
+        warnings
+    }
+
+    /// L3, L6: whether this node lacks sites, or is behind. The daemon reports its expired certificates.
+    fn site_warnings(&self) -> Vec<Problem> {
+        let (view, node) = (self.view, &self.view.node.config.record.name);
+        let Some(own) = view.node.sites.overview.member(view.me()) else { return Vec::new() };
+        let mut warnings =
+            Vec::from_iter(own.behind.first().map(|ahead| ProblemKind::Behind { node, ahead }.into()));
+
+        let lacks = |vip: &Vip| {
+            let all = view.node.sites.lacks(vip.id(), view.me());
+            Lack::in_words(&all[..all.partition_point(|lack| lack.why != SiteState::Expired)])
+        };
+        let owned = self
+            .vips
+            .iter()
+            .filter(|vip| vip.is_owned_here())
+            .find_map(|vip| Some((vip.name(), lacks(vip)?)));
+        if let Some((vip, sites)) = owned {
+            warnings.push(ProblemKind::OwnerLacksSites { node, sites: &sites, vip }.into());
+        } else if let Some(sites) = self.vips.iter().find_map(lacks).filter(|_| !view.node.standby) {
+            warnings.push(ProblemKind::LacksSites { node, sites: &sites }.into());
         }
         warnings
     }

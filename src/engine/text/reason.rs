@@ -73,6 +73,8 @@ pub(crate) enum Ineligible {
     WasUnreachable,
     #[error("nothing listens on {}", ports::in_words(.0.iter().copied()))]
     ClosedPorts(Vec<u16>),
+    #[error("its nginx does not serve {0}")]
+    LacksSites(String),
 }
 
 /// Why a node could not serve all clients of a VIP, although its checks may pass.
@@ -200,6 +202,10 @@ pub(crate) enum OwnerReason {
     RivalHeldDown(u8, String),
     #[error("priority {0}; {1} lacks one of its ports")]
     RivalLacksPort(u8, String),
+    #[error("priority {0}; {1} lacks more of its sites")]
+    RivalLacksSites(u8, String),
+    #[error("priority {0}; the configuration of nginx on {1} is behind")]
+    RivalBehind(u8, String),
     #[error("priority {0}; {1} has priority {2}, but cannot take it over now")]
     RivalNotReady(u8, String, u8),
     #[error("too few voters are in contact with this node")]

@@ -81,6 +81,12 @@ impl<'a> View<'a> {
         self.election.peers.iter().map(|(node, peer)| PeerFacts::new(node, Some(peer), self))
     }
 
+    /// The other nodes that have neither left nor been removed.
+    pub(crate) fn other_members(&self) -> impl Iterator<Item = NodeId> {
+        let nodes = self.peers().filter(|peer| !peer.has_left()).map(PeerFacts::node);
+        nodes.filter(|node| !self.election.voters.is_removed(*node) && !self.election.is_replaced(*node))
+    }
+
     /// The other members from which adverts arrive, and then this node.
     pub(crate) fn active(&self) -> impl Iterator<Item = PeerFacts<'_>> {
         self.peers().filter(|peer| peer.is_alive() && !peer.has_left()).chain([self.own()])

@@ -8,6 +8,7 @@
 //! | reach | port tests, links | for three rounds of tests |
 //! | readiness | harmless failures, gateway, virtual routers | as long, but time only passes while adverts arrive |
 //! | ports | its listeners, and what they mean | until the next one, and only while it is alive for its rank |
+//! | site report | its sites, and the digests of its configurations | until the next one |
 //!
 //! Leases do not depend on this file. They read the adverts themselves.
 
@@ -51,7 +52,7 @@ pub(crate) struct PeerFacts<'a> {
 /// The facts that can change without a message, in a form that is quick to compare.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Fingerprint {
-    flags: [bool; 9],
+    flags: [bool; 10],
     broken_paths: Vec<NodeId>,
 }
 
@@ -79,6 +80,7 @@ impl<'a> PeerFacts<'a> {
             !self.held_down().is_zero(),
             self.findings().is_some(),
             self.reach().is_some(),
+            self.has_surveyed(),
             self.readiness().is_some_and(|readiness| !readiness.answers.is_empty()),
         ];
         Fingerprint { flags, broken_paths: self.broken_paths().collect() }
@@ -493,6 +495,15 @@ impl<'a> PeerFacts<'a> {
     /// The closed ports that count against it.
     pub(crate) fn lacks(self, vip: VipId) -> impl Iterator<Item = u16> {
         self.ports(vip).into_iter().filter(|state| state.grade != Grade::Fine).flat_map(PortState::closed)
+    }
+
+    /// Whether its sites are known as they are since the last start or reload of its nginx and its daemon, or cannot be.
+    pub(crate) fn has_surveyed(self) -> bool {
+        let sites = &self.view.node.sites;
+        match self.peer {
+            Some(peer) => sites.surveyed_by(self.node).is_some_and(|by| Some(by) == peer.incarnation()),
+            None => self.is_me() && sites.has_surveyed(),
+        }
     }
 
     // Network.

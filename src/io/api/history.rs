@@ -121,14 +121,6 @@ impl History {
         locked(&self.0).all.get(&(vip.to_owned(), term, owner.to_owned())).map(|change| change.unix_ms)
     }
 
-    /// From whom this owner has taken the VIP over, unless that was before `since_ms`.
-    #[must_use]
-    pub(crate) fn previous_owner(&self, vip: &str, term: u64, owner: &str, since_ms: u64) -> Option<String> {
-        let known = locked(&self.0);
-        let change = known.all.get(&(vip.to_owned(), term, owner.to_owned()))?;
-        change.from.clone().filter(|_| change.unix_ms >= since_ms)
-    }
-
     /// The newest `count` changes, the oldest one first, with what the notes of outages add to them.
     #[must_use]
     pub(crate) fn last(&self, count: usize) -> Vec<OwnerChange> {

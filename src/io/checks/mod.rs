@@ -26,7 +26,6 @@ mod worker;
 
 pub(crate) use bind::{allow_listening_on_vips, forbid_listening_on_vips};
 pub(crate) use links::{answering_hosts, in_use, second_interfaces};
-pub(crate) use tls::Validity;
 pub(crate) use web_proxies::{WebProxies, ports_of_program};
 
 use crate::config::{Address, Check, Config, Kind, Vip};
@@ -34,7 +33,6 @@ use crate::engine::health::{CheckConfig, Outcome, Subject};
 use crate::io::sys::local;
 use arc_swap::ArcSwap;
 use servers::SERVERS;
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -115,6 +113,18 @@ pub(crate) fn nginx_runs(vips: &[Vip]) -> bool {
     nginx::runs(&vips.iter().flat_map(Vip::ips).collect::<Vec<_>>())
 }
 
+/// L7: why the files of a running nginx fail their test. Must not be called inside a tokio runtime.
+pub(crate) fn error_in_nginx_files(config: &Config) -> Option<String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
+    let vips: Arc<[IpAddr]> = config.all_vips().flat_map(Vip::ips).collect();
+    let error = config.checks.iter().find_map(|check| match &check.kind {
+        Kind::Nginx(nginx) => runtime.block_on(nginx::error_in_files(nginx, vips.clone())),
+        _ => None,
+    });
+    runtime.shutdown_background();
+    error
+}
+
 /// A web port of the VIPs that Docker publishes. This can block.
 pub(crate) fn published_port(vips: &[Vip]) -> Option<u16> {
     let all = published::Published::web_ports(&Vec::from_iter(vips.iter().flat_map(Vip::ips)));
@@ -145,12 +155,10 @@ impl Running {
         }
     }
 
-    /// What each nginx offers to clients, by the name of its check.
-    pub(crate) fn nginx_offers(&self) -> BTreeMap<String, nginx::Offer> {
-        self.checks
-            .iter()
-            .filter_map(|started| Some((started.check.name.clone(), started.shared.nginx.offer()?)))
-            .collect()
+    /// What each check of nginx knows about its sites.
+    pub(crate) fn nginx_sites(&self) -> Vec<nginx::SiteFacts> {
+        let of_nginx = self.checks.iter().filter(|started| matches!(started.check.kind, Kind::Nginx(_)));
+        of_nginx.map(|started| started.shared.nginx.sites()).collect()
     }
 
     /// Where the `http` blocks of the checked nginx listen. These addresses can be wildcards.

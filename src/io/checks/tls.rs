@@ -55,22 +55,25 @@ pub(super) fn server_name(http: &Http) -> Result<ServerName<'static>, String> {
 
 /// When a certificate is valid, in seconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Validity {
+pub(super) struct Validity {
     pub from: i64,
     pub to: i64,
 }
 
 impl Validity {
     /// `None`: the certificate cannot be read.
-    pub(super) fn of(der: &[u8]) -> Option<Validity> {
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    fn of(der: &[u8]) -> Option<Validity> {
+        Some(Validity::of_parsed(&X509Certificate::from_der(der).ok()?.1))
+    }
+
+    pub(super) fn of_parsed(certificate: &X509Certificate<'_>) -> Validity {
         let validity = certificate.validity();
-        Some(Validity { from: validity.not_before.timestamp(), to: validity.not_after.timestamp() })
+        Validity { from: validity.not_before.timestamp(), to: validity.not_after.timestamp() }
     }
 
     /// How many seconds before its end the certificate should have been renewed: `usual`, or the last quarter of a short
     /// lifetime. ACME clients renew it while a third or more is left.
-    pub(crate) fn margin(self, usual: i64) -> i64 {
+    fn margin(self, usual: i64) -> i64 {
         usual.min(self.to.saturating_sub(self.from) / 4)
     }
 }

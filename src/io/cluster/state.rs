@@ -42,6 +42,7 @@ pub(crate) mod ports;
 pub(crate) mod rejoined;
 pub(crate) mod removals;
 pub(crate) mod side_files;
+pub(crate) mod sites;
 pub(crate) mod tokens;
 
 pub(crate) use format::load;
@@ -97,6 +98,7 @@ const LEFT: &str = "left";
 const STANDBY: &str = "standby";
 const MOVES: &str = "moves.json";
 const PORTS: &str = "ports.json";
+const SITES: &str = "sites.json";
 const PROMISE: &str = "promise.json";
 const ADDRESS: &str = "address.json";
 const FINISHED: &str = "finished.json";
@@ -236,6 +238,7 @@ fn files_of_member() -> impl Iterator<Item = &'static str> {
         STANDBY,
         MOVES,
         PORTS,
+        SITES,
         PROMISE,
         ADDRESS,
         OWNERS,

@@ -19,6 +19,7 @@ mod growth;
 mod haproxy;
 mod load;
 mod meter;
+mod nginx_sites;
 mod planned;
 mod routed;
 mod scale;

@@ -4,7 +4,7 @@ use super::{OK, PROBLEMS_FOUND};
 use crate::cli::change::orders::{has_arrived, wait_for_move};
 use crate::cli::output::{print, table};
 use crate::cli::setup::running;
-use crate::cli::{ANSWER_TIMEOUT, absent, fail};
+use crate::cli::{ANSWER_TIMEOUT, absent, ask, fail};
 use crate::config::Config;
 use crate::io::api::control;
 use crate::io::cloud::{self, Step};
@@ -189,7 +189,7 @@ fn move_around(vip: &Vip, snapshot: &Snapshot, socket: &Path, report: &mut Repor
 
 fn request_move(vip: &str, to: Option<&str>, for_s: Option<u32>, socket: &Path) -> Result<(), String> {
     let request = Request::Node(NodeCommand::Move { vip: vip.into(), to: to.map(str::to_owned), for_s });
-    match control::ask(socket, &request, ANSWER_TIMEOUT) {
+    match control::ask(socket, &request, ask::CHANGE_TIMEOUT) {
         Ok(Response::Error(reason)) => Err(reason),
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),

@@ -1,5 +1,6 @@
 //! Describes the engine's inputs and actions in a few words, with the names of nodes and VIPs from the journal.
 
+use crate::engine::Listing;
 use crate::engine::addresses::Verify;
 use crate::engine::health::Outcome;
 use crate::engine::owner::Owner;
@@ -8,6 +9,7 @@ use crate::engine::{Action, Config, Input};
 use haclusterd_journal::Header;
 use haclusterd_proto::cluster::{Message, VoterSet};
 use haclusterd_proto::control::{NodeCommand, VoterRequest};
+use haclusterd_proto::sites;
 use haclusterd_proto::{MacAddr, NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -132,6 +134,14 @@ impl Names {
                 format!("addresses of this host as a real server: {}", addresses.join(" "))
             }
             Input::PortAccepted(vip) => format!("{}: a port has accepted a test", self.vip(*vip)),
+            Input::Listed(Listing::Found { survey, .. }) => {
+                format!("nginx has {} sites", sites::each(&survey.sites).count())
+            }
+            Input::Listed(Listing::Pending) => "the sites of nginx are not known yet".into(),
+            Input::Listed(Listing::Failed | Listing::Impossible) => {
+                "the sites of nginx cannot be listed".into()
+            }
+            Input::Sites(node, _) => format!("the sites of {}", self.node(*node)),
             Input::Prepare(_) => "told to test the next owners".into(),
             Input::Sockets(sockets) => {
                 let sockets: Vec<String> = sockets.iter().map(ToString::to_string).collect();
@@ -343,6 +353,7 @@ impl Names {
                 (None, true, format!("send the cluster document to {}", self.all(&[*to])))
             }
             Action::Dismiss(nodes) => (None, false, format!("disconnect {}", self.all(nodes))),
+            Action::PublishSites(_) => (None, true, "publish the sites".into()),
             Action::StorePorts(ports) => (None, true, format!("store the ports of {} VIPs", ports.len())),
             Action::StoreMoves(moves) => (None, true, format!("store {} moves", moves.len())),
             Action::StoreTerm(term) => (None, true, format!("store term {term} for the next start")),

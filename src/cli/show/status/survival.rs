@@ -1,7 +1,6 @@
 //! Says which failures the cluster would survive now.
 
-use haclusterd_proto::control::{Mode, Need, Snapshot, Vip};
-use haclusterd_proto::problem::Problem;
+use haclusterd_proto::control::{Member, Mode, Need, Snapshot, Vip};
 use std::collections::BTreeMap;
 
 /// One sentence for each group of VIPs that need the same nodes. Nothing is said of a VIP for which that is not known.
@@ -13,12 +12,12 @@ pub(super) fn lines(snapshot: &Snapshot) -> Vec<String> {
         }
     }
 
-    let lacks_port = snapshot.summary().problems.iter().any(Problem::is_missing_port);
+    let lacks_sites = snapshot.members.iter().any(Member::lacks_sites);
     let mut lines = Vec::new();
     for ((needs, follows_role), vips) in &groups {
-        // The forecast does not know that a failover may close a port.
+        // The forecast does not know that a failover may close a port, or end a site.
         let is_any_closed = vips.iter().any(|vip| lacks_port_on_next_owner(vip));
-        if (lacks_port || is_any_closed) && needs.iter().all(|need| need.safe_to_stop) {
+        if (lacks_sites || is_any_closed) && needs.iter().all(|need| need.safe_to_stop) {
             continue;
         }
 

@@ -387,6 +387,9 @@ keys! {
         /// For `nginx`: file systems that must be mounted.
         /// Values: list of absolute paths.
         MOUNTS("mounts", Host, RefusedFirst): Vec<PathBuf> = texts(absolute);
+        /// For `nginx`: [sites](sites.md#sites-of-one-host) that belong to single hosts or are abandoned, and are not compared.
+        /// Values: list of names, such as `"*.lan"` or `"*:9113"`.
+        HOST_SITES("host_sites", HostOverrides): Vec<String> = texts(site_pattern), since(Level::SITES);
         /// For `nginx`: nginx's `stub_status`, to count connections.
         /// Values: URL.
         STUB_STATUS("stub_status", OwnAddressOnly, SecretQuery): Url = text(check_url);

@@ -23,6 +23,7 @@ const ALLOWED: [&str; 2] = [
      reverse = true\n initial = 'up'\n url = 'http://{node}/'\n md5 = '0123456789abcdef0123456789abcdef'
      allow_expired = true\n status = '200'\n host = 'a'\n body = 'a'\n certificate_warning = '1d'
      min_free = '1m'\n min_free_inodes = 1\n stub_status = 'http://127.0.0.1/'\n nonlocal_bind = true
+     host_sites = 'a'
      [[check]]\n kind = 'udp'\n address = '127.0.0.1:53'\n send = 'ff'\n expect = 'ff'
      [[check]]\n kind = 'script'\n command = 'a'
      [[check]]\n kind = 'process'\n program = 'a'\n quorum = 1\n quorum_max = 1\n is_proxy = true

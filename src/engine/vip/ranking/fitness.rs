@@ -3,6 +3,7 @@
 use super::Health;
 use crate::interface::VipConfig;
 use crate::reach::{Reachability, VipPorts};
+use crate::sites::{Comparison, Lack};
 use crate::text::reason::{Blockage, Ineligible, number};
 use crate::view::{Facts, View};
 use crate::vip::bids::Bids;
@@ -65,6 +66,8 @@ impl<'a> Fitness<'a> {
             blockage: self.blockage(node),
             cloud_refuses: self.cloud.obstacle(node, self.view).is_some(),
             lacks: self.view.of(node).lacks(self.config.id).count(),
+            lacks_sites: self.lacking_sites(node).len(),
+            is_behind: self.sites().is_some_and(|sites| sites.ranks_as_behind(node)),
         }
     }
 
@@ -214,6 +217,43 @@ impl<'a> Fitness<'a> {
             self.facts.is_held()
         } else {
             self.bids.claim(self.view.of(node)).is_some()
+        }
+    }
+
+    // Sites.
+
+    fn sites(&self) -> Option<&'a Comparison> {
+        self.view.node.sites.of(self.config.id)
+    }
+
+    pub(super) fn lacking_sites(&self, node: NodeId) -> &'a [Lack] {
+        self.view.node.sites.lacks(self.config.id, node)
+    }
+
+    /// Whether the VIP's sites count, and those of the node may be about to change.
+    pub(super) fn awaits_survey(&self, node: NodeId) -> bool {
+        self.sites().is_some() && !self.view.of(node).has_surveyed()
+    }
+
+    /// Whether a command should wait a moment, because a script may just have reloaded nginx on `next`.
+    pub(crate) fn may_change_sites(&self, owner: Option<NodeId>, next: NodeId) -> bool {
+        self.awaits_survey(next) || matches!(self.loss(owner, next), Some(Ineligible::LacksSites(_)))
+    }
+
+    /// L3: what clients would lose if `next` got the VIP from `owner`. `None`: nothing, or it was removed on purpose.
+    pub(crate) fn loss(&self, owner: Option<NodeId>, next: NodeId) -> Option<Ineligible> {
+        if self.sites().zip(owner).is_some_and(|(sites, owner)| sites.is_behind(owner, next)) {
+            return None;
+        }
+
+        let ports = |node| self.view.of(node).lacks(self.config.id).count();
+        let sites = |node| self.lacking_sites(node).len();
+        if ports(next) > owner.map_or(0, ports) {
+            self.closed_ports(next)
+        } else if sites(next) > owner.map_or(0, sites) {
+            Lack::in_words(self.lacking_sites(next)).map(Ineligible::LacksSites)
+        } else {
+            None
         }
     }
 

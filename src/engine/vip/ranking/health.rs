@@ -19,6 +19,10 @@ pub(crate) struct Health {
     pub cloud_refuses: bool,
     /// L2: the number of the VIP's ports on which it does not listen.
     pub lacks: usize,
+    /// L2: the number of the VIP's sites that its nginx would not serve.
+    pub lacks_sites: usize,
+    /// L5: the owner has replaced its configuration of nginx with another one.
+    pub is_behind: bool,
 }
 
 impl Default for Health {
@@ -30,6 +34,8 @@ impl Default for Health {
             blockage: None,
             cloud_refuses: false,
             lacks: 0,
+            lacks_sites: 0,
+            is_behind: false,
         }
     }
 }
@@ -76,10 +82,10 @@ impl Health {
         self.standing.failure.max(self.blockage.map(Blockage::degree))
     }
 
-    /// The same without hold-down and lacks, and without a failure that still lets the node serve.
+    /// The same without hold-down, lacks and an old configuration, and without a failure that still lets the node serve.
     pub(super) fn excused(mut self) -> Health {
         self.standing.is_held_down = false;
-        self.lacks = 0;
+        (self.lacks, self.lacks_sites, self.is_behind) = (0, 0, false);
         if self.group() == Service::Impaired {
             self.of_standing = None;
             self.blockage = None;

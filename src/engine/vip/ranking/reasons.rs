@@ -170,6 +170,10 @@ impl Ranking {
             OwnerReason::RivalHeldDown(priority, name)
         } else if best.health.lacks > own.health.lacks {
             OwnerReason::RivalLacksPort(priority, name)
+        } else if best.health.lacks_sites > own.health.lacks_sites {
+            OwnerReason::RivalLacksSites(priority, name)
+        } else if best.health.is_behind && !own.health.is_behind {
+            OwnerReason::RivalBehind(priority, name)
         } else if is_healthy && let Some(reason) = preference_reason(own, best, fitness) {
             reason
         } else if best.priority() > priority || !is_healthy {

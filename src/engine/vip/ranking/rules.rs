@@ -31,6 +31,14 @@ const RULES: &[Rule] = &[
     },
     Rule { penalty: |it, _| it.health.lacks as u64, reason: |_| "it lacks more of the VIP's ports".into() },
     Rule {
+        penalty: |it, _| it.health.lacks_sites as u64,
+        reason: |_| "it lacks more of the VIP's sites".into(),
+    },
+    Rule {
+        penalty: |it, _| it.health.is_behind.into(),
+        reason: |_| "its configuration of nginx is behind".into(),
+    },
+    Rule {
         penalty: |it, _| (!it.keeps_vip).into(),
         reason: |_| "the owner keeps the VIP (preempt = false)".into(),
     },

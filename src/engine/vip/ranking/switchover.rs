@@ -3,6 +3,7 @@
 use super::{Fitness, Place, Ranking, Severity};
 use crate::node::history::History;
 use crate::reach::ports::trial::Proof;
+use crate::sites::Lack;
 use crate::text::reason::{Blockage, Handover, Ineligible, number};
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
@@ -12,6 +13,8 @@ use std::time::Duration;
 
 /// A healthy owner waits at most this long for the first port tests of a better candidate.
 const MAX_TEST_TIME: Duration = Duration::from_secs(5);
+/// If a change breaks a site on all hosts at once, all have reported that within this time.
+const SITES_SETTLE: Duration = Duration::from_secs(5);
 /// A node that no longer reaches any host reports that within this time.
 const ISOLATED_TEST_TIME: Duration = Duration::from_secs(15);
 
@@ -140,18 +143,24 @@ impl<'a> Switchover<'a> {
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
-    /// an operator moved the VIP. `None`: not until a test has reached it (G7).
+    /// an operator moved the VIP. `None`: not until a test has reached it (G7), and it has listed its sites.
     pub(crate) fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own();
         if !own.health.is_sound() || own.health.cloud_refuses || self.fitness.moved_to() == Some(target) {
             return Some(since);
         }
 
+        if !self.has_problem() && self.fitness.awaits_survey(target) {
+            return None;
+        }
+
         let view = self.fitness.view;
         let ports = self.fitness.ports();
-        let lacks_less =
-            self.ranking.place(target).is_some_and(|place| place.health.lacks < own.health.lacks);
-        let mut delay = if lacks_less { Duration::ZERO } else { self.fitness.config.preempt_delay };
+        let mut delay = match self.ranking.place(target).map(|place| place.health) {
+            Some(theirs) if theirs.lacks < own.health.lacks => Duration::ZERO,
+            Some(theirs) if theirs.lacks_sites < own.health.lacks_sites => SITES_SETTLE,
+            _ => self.fitness.config.preempt_delay,
+        };
         // T7: the last connection to the target may be 15 s old.
         if ports.is_untested(target) || (!self.has_problem() && ports.proof(target, since) != Proof::Passed) {
             delay = delay.max(MAX_TEST_TIME);
@@ -224,6 +233,10 @@ impl<'a> Switchover<'a> {
             && better.health.lacks < own.health.lacks
         {
             Handover::Ineligible(why)
+        } else if let Some(sites) = Lack::in_words(self.fitness.lacking_sites(own.node))
+            && better.health.lacks_sites < own.health.lacks_sites
+        {
+            Handover::Ineligible(Ineligible::LacksSites(sites))
         } else if own.health.cloud_refuses {
             Handover::CloudRefuses
         } else if better.preference < own.preference {

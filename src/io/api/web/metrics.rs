@@ -160,7 +160,7 @@ fn vips(registry: &mut Registry, vips: &[Vip]) {
 }
 
 fn members(registry: &mut Registry, members: &[Member]) {
-    let metrics: [Metric<Member>; 6] = [
+    let metrics: [Metric<Member>; 9] = [
         ("member_alive", "1: its adverts arrive", None, |member| {
             Some(flag(member.state == MemberState::Alive))
         }),
@@ -179,6 +179,18 @@ fn members(registry: &mut Registry, members: &[Member]) {
         ("member_config_differs", "1: its VIPs or timers differ from those of this node", None, |member| {
             Some(flag(member.config_differs))
         }),
+        ("member_sites_lacking", "Sites that a VIP needs, and that it would not serve", None, |member| {
+            Some(member.sites.as_ref()?.lacking as f64)
+        }),
+        ("member_behind", "1: another member has replaced its configuration of nginx", None, |member| {
+            Some(flag(!member.sites.as_ref()?.behind.is_empty()))
+        }),
+        (
+            "member_certificate_expiry",
+            "When the first certificate of its sites expires, as Unix time",
+            Some(Unit::Seconds),
+            |member| Some(member.sites.as_ref()?.first_expiry? as f64),
+        ),
         ("member_rtt", "Round-trip time; voters only", Some(Unit::Seconds), |member| {
             member.rtt_us.map(|us| us as f64 / 1e6)
         }),

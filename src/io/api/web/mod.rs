@@ -8,6 +8,7 @@ mod page;
 use super::events::Events;
 use super::history::History;
 use crate::config::Web;
+use crate::engine::SiteOverview;
 use crate::io::sys::connection_limit::{ConnectionLimit, Limits, Slot, source_of};
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -39,14 +40,15 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// Returns the state of the cluster, or `None` if the core thread does not answer.
-pub(crate) type Ask = Arc<dyn Fn() -> BoxFuture<'static, Option<Snapshot>> + Send + Sync>;
+/// Returns a state of the cluster, or `None` if the core thread does not answer.
+pub(crate) type Ask<T = Snapshot> = Arc<dyn Fn() -> BoxFuture<'static, Option<T>> + Send + Sync>;
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 /// The data for answers to requests.
 #[derive(Clone)]
 pub(crate) struct View {
     pub ask: Ask,
+    pub sites: Ask<Arc<SiteOverview>>,
     pub events: Arc<Events>,
     pub owners: Arc<History>,
 }

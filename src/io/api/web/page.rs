@@ -1,12 +1,14 @@
 //! The status page, and its live updates, which are server-sent events.
 
 use super::{Body, View, answer, plain, respond};
+use crate::engine::SiteOverview;
 use crate::io::sys::clock;
 use crate::io::sys::connection_limit::Slot;
 use bytes::Bytes;
 use futures::stream;
 use haclusterd_proto::control::{LoggedEvent, Snapshot};
 use haclusterd_proto::history::{Outage, OwnerChange};
+use haclusterd_proto::sites::{SiteRow, SiteTable};
 use haclusterd_proto::summary::Summary;
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
@@ -14,6 +16,7 @@ use hyper::{Response, StatusCode};
 use serde::Serialize;
 use std::convert::Infallible;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 const PAGE: &str = include_str!("page.html");
@@ -26,6 +29,8 @@ pub(super) const EVENT_STREAM: &str = "text/event-stream";
 const MAX_EVENTS: usize = 100;
 /// Maximum number of services in one update. The warnings also cover the others.
 const MAX_SERVICES: usize = 100;
+/// Maximum number of sites in one update. Differences come first.
+const MAX_SITES: usize = 100;
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
@@ -39,10 +44,29 @@ struct Update<'a> {
     /// The outages. `None`: they have not changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     outages: Option<Vec<Outage>>,
+    /// `None`: they have not changed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sites: Option<Sites<'a>>,
     /// The codes of the problems for which a VIP does not count as served.
     outage_codes: &'a [&'a str],
     /// The time of this host, by which the history counts.
     unix_ms: u64,
+}
+
+/// The start of the table of sites.
+#[derive(Serialize)]
+struct Sites<'a> {
+    hosts: &'a [String],
+    rows: &'a [SiteRow],
+    /// Number of rows that are left out.
+    more: usize,
+}
+
+impl Sites<'_> {
+    fn of(table: &SiteTable) -> Sites<'_> {
+        let (rows, more) = table.sites.split_at(table.sites.len().min(MAX_SITES));
+        Sites { hosts: &table.hosts, rows, more: more.len() }
+    }
 }
 
 pub(super) fn page() -> Response<Body> {
@@ -59,7 +83,7 @@ pub(super) fn live(view: &View, slot: Option<Slot<IpAddr>>) -> Response<Body> {
     };
     slot.set_busy(true);
     let frames = stream::unfold(
-        Viewer { view: view.clone(), last_event: None, owners_version: None, _slot: slot },
+        Viewer { view: view.clone(), last_event: None, owners_version: None, sites: None, _slot: slot },
         Viewer::next,
     );
     respond(StatusCode::OK, EVENT_STREAM, StreamBody::new(frames).boxed_unsync())
@@ -71,6 +95,8 @@ struct Viewer {
     last_event: Option<u64>,
     /// Version of the history that was last sent.
     owners_version: Option<u64>,
+    /// The sites that were last sent.
+    sites: Option<Arc<SiteOverview>>,
     _slot: Slot<IpAddr>,
 }
 
@@ -91,11 +117,16 @@ impl Viewer {
         let is_new = self.owners_version.replace(version) != Some(version);
         let owners = is_new.then(|| self.view.owners.last(usize::MAX));
         let outages = is_new.then(|| self.view.owners.outages());
+        let sites = (self.view.sites)()
+            .await
+            .filter(|new| self.sites.as_ref().is_none_or(|old| !Arc::ptr_eq(old, new)));
+        self.sites = sites.clone().or(self.sites);
         let update = Update {
             snapshot: snapshot.as_ref(),
             events: &events,
             owners,
             outages,
+            sites: sites.as_ref().map(|overview| Sites::of(overview.table())),
             outage_codes: &Summary::OUTAGE_CODES,
             unix_ms: clock::wall_ms(),
         };

@@ -51,7 +51,7 @@ fn site(page: bool, snapshot: Option<Snapshot>) -> (Site, tempfile::TempDir) {
     (
         Site {
             web: Web { listen, page, hosts: vec!["lb1.example.com".into()] },
-            view: View { ask, events, owners: Arc::default() },
+            view: View { ask, sites: Arc::new(|| Box::pin(async { None })), events, owners: Arc::default() },
             viewers,
         },
         dir,

@@ -43,6 +43,8 @@ pub(super) struct LogDisk {
     /// Too little space was free. Until the check passes, a quarter more than the minimum must be free.
     was_full: bool,
     mounts: Mounts,
+    /// Whether nginx's files have changed since the directories were found in them.
+    pub are_dirs_outdated: Box<dyn Fn() -> bool + Send>,
 }
 
 /// The mount points of this host. They are only read after a change, because a host with containers has hundreds.
@@ -75,6 +77,7 @@ impl LogDisk {
             required,
             was_full: false,
             mounts: Mounts::default(),
+            are_dirs_outdated: Box::new(|| false),
         }
     }
 
@@ -95,7 +98,11 @@ impl LogDisk {
                 .as_deref()
                 .filter(|before| !mounted.iter().any(|mount| mount == *before));
             check_mount_point(unmounted, now.as_deref(), &dir)?;
-            self.check_directory(&dir, now.as_deref(), writes)?;
+            match self.check_directory(&dir, now.as_deref(), writes) {
+                // Its site was deleted, and the daemon has not read the new configuration yet.
+                Err(_) if matches!(dir.try_exists(), Ok(false)) && (self.are_dirs_outdated)() => continue,
+                result => result?,
+            }
             self.mount_points[at] = now;
         }
         for file in self.required.open_in.map(open_logs).unwrap_or_default() {

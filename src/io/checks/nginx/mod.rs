@@ -4,16 +4,19 @@
 //! Addresses and files that the operator has not configured are read from nginx's configuration (`conf`), again whenever nginx has new
 //! workers, because that may be a reload.
 //!
-//! * `running`: finds nginx and the command that started it. `plan`: decides what to watch.
+//! * `running`: finds nginx and the command that started it. `inspector`: follows its reloads. `plan`: decides what to watch.
 //! * `answers`: tests nginx itself (`liveness`), and the configured page. `processes`: reads `/proc`.
 //! * `master`: watches the master process. `closing`: notices a graceful stop. `revive`: restarts it once.
 //! * `limit`: distinguishes an nginx at its connection limit from one that hangs.
 //! * `logs`: checks the log disk.
-//! * `survey`: lists its ports and certificates, which the nodes compare.
+//! * `survey`, `handshakes`: list its sites and certificates, which the nodes compare. `files`: tests edits of its files.
 
 mod answers;
 mod closing;
 pub(crate) mod conf;
+mod files;
+mod handshakes;
+mod inspector;
 mod limit;
 mod liveness;
 mod logs;
@@ -24,7 +27,8 @@ mod revive;
 mod running;
 mod survey;
 
-pub(crate) use survey::{MAX_SITES, Offer};
+pub(super) use inspector::error_in_files;
+pub(crate) use survey::{Found, Progress, SiteFacts};
 
 use super::http::Client;
 use super::worker::BlockingWorker;
@@ -34,19 +38,17 @@ use crate::engine::health::{LOGS_PART, Outcome};
 use crate::io::locked;
 use answers::Answers;
 use haclusterd_proto::member::LOG_DISK;
+use inspector::{Configuration, Inspector, NginxState};
 use logs::{LogDisk, Requirements};
 use master::{Master, MasterEvent, Source};
 use plan::Plan;
 use revive::{Restarter, Test};
-use running::Place;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use survey::Survey;
-use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -56,15 +58,7 @@ pub(super) const MOUNTS: &str = "mounts";
 pub(super) const LOGS: &str = LOGS_PART;
 
 /// Timeout of `nginx -T`.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often to look for new workers while all parts pass.
-const WORKERS_INTERVAL: Duration = Duration::from_secs(2);
-/// Timeout for finding nginx's processes in `/proc`.
-const PROC_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often to search for nginx while it does not run.
-const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause between attempts to read a configuration grows to this. Each attempt can add a line to the error log.
-const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Called with the name of a part and its result.
 type ReportPart = Arc<dyn Fn(&str, Outcome) + Send + Sync>;
@@ -76,8 +70,9 @@ pub(crate) struct Shared {
     is_cleared: AtomicBool,
     /// Where the `http` block listens, by the last configuration that could be read. An nginx that stops still has its connections.
     http_sockets: Mutex<Vec<SocketAddr>>,
-    /// `None`: nginx has not run yet, or has a network of its own.
-    offer: Mutex<Option<Offer>>,
+    sites: Mutex<SiteFacts>,
+    /// Those from which the plan was made.
+    files: Mutex<Option<files::Files>>,
     /// Time of the last attempt to restart nginx, or of its end if it succeeded.
     restarted_at: Mutex<Option<Instant>>,
 }
@@ -87,8 +82,8 @@ impl Shared {
         self.is_cleared.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn offer(&self) -> Option<Offer> {
-        locked(&self.offer).clone()
+    pub(super) fn sites(&self) -> SiteFacts {
+        locked(&self.sites).clone()
     }
 
     pub(super) fn http_sockets(&self) -> Vec<SocketAddr> {
@@ -109,10 +104,9 @@ pub(super) async fn watch(
     shared: Arc<Shared>,
     report: ReportPart,
 ) {
-    let mut inspector = NginxInspector::new(nginx.pid_file.clone(), vips);
+    let mut inspector = Inspector::new(nginx.pid_file.clone(), vips);
     let mut state = inspector.inspect(&nginx).await;
-    let mut survey = Survey::new(shared.clone());
-    survey.follow(&state);
+    let mut survey = Survey::new(&nginx, shared.clone());
     // A part may fail because a reload has changed nginx's port. That must be found before the next request.
     let failed = inspector.part_failed.clone();
     let report: ReportPart = Arc::new(move |part, outcome| {
@@ -126,15 +120,20 @@ pub(super) async fn watch(
         let _parts = start(&check, &nginx, &plan, &shared, &report);
         let mut planned_for = state.pid();
         loop {
+            survey.follow(&state);
             inspector.wait_for_change(&state).await;
             state = inspector.inspect(&nginx).await;
-            survey.follow(&state);
             if state.is_unclear() != plan.is_unclear {
                 break;
             }
+
             // If the configuration has become invalid, nginx still runs with the last valid one.
             let is_same_nginx = state.pid() == planned_for;
-            if state.master.is_err() || (is_same_nginx && state.info.is_none()) {
+            let has_pid_file = planned_for.is_some() && matches!(plan.limits.master, Source::File(_));
+            if state.master.is_err()
+                || (is_same_nginx && state.info().is_none())
+                || (has_pid_file && state.is_reading())
+            {
                 continue;
             }
             if Plan::new(&nginx, &state) != plan {
@@ -142,134 +141,6 @@ pub(super) async fn watch(
             }
             planned_for = state.pid();
         }
-    }
-}
-
-/// An nginx and its configuration.
-struct NginxState {
-    /// The master, or why none was found.
-    master: Result<running::Master, String>,
-    /// The workers' process IDs before the configuration was read. A worker that starts later may have a newer configuration.
-    workers: Vec<u32>,
-    /// `None`: the configuration cannot be read.
-    info: Option<conf::NginxInfo>,
-}
-
-impl NginxState {
-    fn pid(&self) -> Option<u32> {
-        self.master.as_ref().ok().map(|master| master.pid)
-    }
-
-    /// See [`running::SEVERAL_BEHIND_PORT`].
-    fn is_unclear(&self) -> bool {
-        self.master.as_ref().is_err_and(|why| why == running::SEVERAL_BEHIND_PORT)
-    }
-}
-
-/// Reads nginx's processes and configuration. Reading other processes in `/proc` can hang, as `ps` does, so threads do it.
-struct NginxInspector {
-    masters: BlockingWorker<u64, Result<running::Master, String>>,
-    /// When the master was last seen with the workers that are known, in [`processes::ticks`].
-    seen_at: u64,
-    /// The pause before the configuration is read again, if that has failed.
-    retry_after: Duration,
-    /// Finds the workers' process IDs.
-    workers: BlockingWorker<Source, Vec<u32>>,
-    /// Why the configuration could not be read, as last logged.
-    read_error: Option<String>,
-    part_failed: Arc<Notify>,
-}
-
-impl NginxInspector {
-    fn new(pid_file: Option<PathBuf>, vips: Arc<[IpAddr]>) -> NginxInspector {
-        let mut finder = running::Finder::default();
-        let find_master = move |seen_at, result: &UnboundedSender<_>| {
-            let _ = result.send(finder.find(pid_file.as_deref(), &vips, seen_at));
-        };
-        let find_workers = |master: Source, result: &UnboundedSender<_>| {
-            let _ = result.send(limit::worker_pids(&master));
-        };
-        NginxInspector {
-            masters: BlockingWorker::new("nginx title", find_master),
-            workers: BlockingWorker::new("nginx workers", find_workers),
-            seen_at: 0,
-            retry_after: SEARCH_INTERVAL,
-            read_error: None,
-            part_failed: Arc::default(),
-        }
-    }
-
-    /// Finds nginx and reads its configuration.
-    async fn inspect(&mut self, nginx: &Nginx) -> NginxState {
-        let master = self.masters.run(self.seen_at, PROC_TIMEOUT).await;
-        let master = master.unwrap_or_else(|error| Err(error.describe("reading nginx's process hangs")));
-        let Ok(found) = &master else {
-            return NginxState { master, workers: Vec::new(), info: None };
-        };
-        let workers = self.workers_of(&Source::Pid(found.pid)).await;
-        let info = self.read_configuration(nginx, found).await;
-        if let Some(error) = info.as_ref().err().filter(|error| self.read_error.as_ref() != Some(error)) {
-            tracing::info!(
-                "cannot read nginx's configuration: {error}; its processes and sockets are still checked"
-            );
-        }
-        self.retry_after =
-            if info.is_ok() { SEARCH_INTERVAL } else { RETRY_INTERVAL.min(self.retry_after * 4) };
-        self.read_error = info.as_ref().err().cloned();
-        NginxState { master, workers, info: info.ok() }
-    }
-
-    async fn read_configuration(
-        &mut self,
-        nginx: &Nginx,
-        master: &running::Master,
-    ) -> Result<conf::NginxInfo, String> {
-        let command = nginx.command.as_ref().or(master.command.as_ref());
-        let command = command.ok_or("nginx runs in a container, or its program or user is not trusted")?;
-        let info = conf::find(command, READ_TIMEOUT).await?;
-        if nginx.pid_file.is_some() || master.place >= Place::Container {
-            return Ok(info);
-        }
-        // An nginx with mounts of its own may see other files than the daemon.
-        let pid_file = info.pid_file.clone();
-        let named = tokio::task::spawn_blocking(move || Source::File(pid_file).pid());
-        if !matches!(tokio::time::timeout(PROC_TIMEOUT, named).await, Ok(Ok(Some(pid))) if pid == master.pid)
-        {
-            return Err(format!(
-                "its pid file {} does not name process {}",
-                info.pid_file.display(),
-                master.pid
-            ));
-        }
-        Ok(info)
-    }
-
-    /// Waits until nginx must be inspected again: it has a new worker or none, a better one runs, or the last inspection has failed.
-    async fn wait_for_change(&mut self, state: &NginxState) {
-        let Some(master) = state.pid() else { return tokio::time::sleep(SEARCH_INTERVAL).await };
-        let is_guess = state.master.as_ref().is_ok_and(|master| master.is_guess);
-        let started = Instant::now();
-        while state.info.is_some() || started.elapsed() < self.retry_after {
-            let asked_at = processes::ticks();
-            let now = self.workers_of(&Source::Pid(master)).await;
-            if now.iter().any(|pid| !state.workers.contains(pid)) {
-                return;
-            }
-            if !now.is_empty() {
-                self.seen_at = asked_at;
-            }
-            if (now.is_empty() || is_guess)
-                && !matches!(self.masters.run(self.seen_at, PROC_TIMEOUT).await, Ok(Ok(m)) if m.pid == master)
-            {
-                return;
-            }
-            let _ = tokio::time::timeout(WORKERS_INTERVAL, self.part_failed.notified()).await;
-        }
-    }
-
-    /// Returns the workers' process IDs. Without an answer from `/proc`, there are none.
-    async fn workers_of(&mut self, master: &Source) -> Vec<u32> {
-        self.workers.run(master.clone(), PROC_TIMEOUT).await.unwrap_or_default()
     }
 }
 
@@ -317,12 +188,20 @@ fn start(
     }
     if !nginx.mounts.is_empty() {
         let required = Requirements { mounts: nginx.mounts.clone(), ..Requirements::default() };
-        parts.spawn(watch_disks(check.clone(), MOUNTS, required, report.clone()));
+        parts.spawn(watch_disks(check.clone(), MOUNTS, LogDisk::new(required), report.clone()));
     }
     if plan.logs.dirs.is_empty() && plan.logs.open_in.is_none() {
         parts.spawn(report_constant(check.clone(), LOGS, Outcome::Pass, report.clone()));
     } else {
-        parts.spawn(watch_disks(check.clone(), LOGS, plan.logs.clone(), report.clone()));
+        let mut disk = LogDisk::new(plan.logs.clone());
+        if nginx.log_dirs.is_none() {
+            let shared = shared.clone();
+            disk.are_dirs_outdated = Box::new(move || {
+                let files = locked(&shared.files).clone();
+                files.is_some_and(|files| files.are_outdated())
+            });
+        }
+        parts.spawn(watch_disks(check.clone(), LOGS, disk, report.clone()));
     }
     parts
 }
@@ -386,8 +265,7 @@ impl Process {
 }
 
 /// The part that checks the log disk, or the mounts.
-async fn watch_disks(check: Check, part: &'static str, required: Requirements, report: ReportPart) {
-    let mut disk = LogDisk::new(required);
+async fn watch_disks(check: Check, part: &'static str, mut disk: LogDisk, report: ReportPart) {
     let mut worker = BlockingWorker::new(&format!("{} {part}", check.name), move |writes, result| {
         drop(result.send(disk.check(writes)))
     });

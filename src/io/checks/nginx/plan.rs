@@ -30,7 +30,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(crate) fn new(nginx: &Nginx, state: &NginxState) -> Plan {
-        let (master, info) = (state.master.as_ref().ok(), state.info.as_ref());
+        let (master, info) = (state.master.as_ref().ok(), state.info());
         let place = master.map(|master| master.place);
         // The paths in a container's configuration are not those of this host.
         let files = info.filter(|_| place < Some(Place::Container));

@@ -1,149 +1,235 @@
-//! Finds out what nginx offers to clients: its ports and its certificates. No result of the check depends on that.
+//! Lists the sites that nginx has loaded, with their certificates. No result of the check depends on that.
 
-use super::super::tls::{self, Validity};
-use super::conf::TlsSite;
+use super::conf::{Outline, Site};
+use super::files::{self, Files};
+use super::handshakes::{Answer, Certificate, Round};
 use super::running::Place;
-use super::{NginxState, Shared, liveness, processes};
+use super::{Configuration, NginxState, Shared, processes};
+use crate::config::Nginx;
 use crate::io::locked;
-use crate::io::sys::local;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
-use std::net::SocketAddr;
-use std::path::Path;
+use crate::io::sys::clock;
+use crate::io::sys::sockets::Listener;
+use glob::Pattern;
+use haclusterd_proto::sites::{self, MAX_SITES, Sites, Tls};
+use std::collections::{HashMap, HashSet};
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-/// Maximum number of certificates that are looked at.
-pub(crate) const MAX_SITES: usize = 256;
 const INTERVAL: Duration = Duration::from_secs(3600);
+/// A site that may recover without a reload is asked again after the first time, which doubles up to the second.
+const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 /// After a reload, the old workers still accept connections for 100 ms, with the old certificates.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_FILE: u64 = 64 * 1024;
 
-/// What an nginx offers to clients.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Offer {
-    /// Where it listens for TCP. `None`: the daemon cannot see that.
-    pub sockets: Option<BTreeSet<SocketAddr>>,
-    /// The dates of each site's certificate. A site is a name and a port.
-    pub certificates: BTreeMap<String, Validity>,
-    /// All sites with a certificate, also if its dates are unknown. `None`: they are unknown, or too many.
-    pub sites: Option<BTreeSet<String>>,
-    /// nginx is down. Its certificates stay, so that a restart does not hide the old ones of other nodes.
-    pub is_down: bool,
+/// What is known about the sites of one nginx.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SiteFacts {
+    pub progress: Progress,
+    /// The result of the last survey that has ended.
+    pub found: Option<Arc<Found>>,
+    /// Why nginx's files have failed their last test.
+    pub error: Option<String>,
 }
 
-/// Keeps the offer of a check current.
+/// How far the survey has got since nginx's last start or reload.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Progress {
+    /// It has a result, or has failed.
+    Ended,
+    #[default]
+    Pending,
+    /// The daemon cannot read this nginx.
+    Impossible,
+}
+
+/// The result of a survey.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Found {
+    pub sites: Sites,
+    pub digest: u64,
+    /// Changes whenever nginx loads its files.
+    pub workers: u64,
+}
+
+/// Keeps the [`SiteFacts`] of a check current.
 pub(super) struct Survey {
     shared: Arc<Shared>,
-    /// Those of the last valid configuration.
-    sites: Vec<TlsSite>,
-    /// The workers at the last look.
-    workers: Vec<u32>,
-    task: JoinSet<()>,
+    host_sites: Arc<[Pattern]>,
+    tasks: JoinSet<()>,
 }
 
 impl Survey {
-    pub(crate) fn new(shared: Arc<Shared>) -> Survey {
-        Survey { shared, sites: Vec::new(), workers: Vec::new(), task: JoinSet::new() }
+    pub(crate) fn new(nginx: &Nginx, shared: Arc<Shared>) -> Survey {
+        let host_sites = nginx.host_sites.iter().filter_map(|name| Pattern::new(name).ok()).collect();
+        Survey { shared, host_sites, tasks: JoinSet::new() }
     }
 
     /// Begins again, because nginx has started, stopped or reloaded.
     pub(crate) fn follow(&mut self, state: &NginxState) {
-        if let Some(info) = &state.info {
-            locked(&self.shared.http_sockets).clone_from(&info.http_sockets);
-        }
-
-        // nginx has not loaded an invalid configuration, nor the certificates that it names.
-        if state.info.is_none() && !state.workers.is_empty() && state.workers == self.workers {
-            return;
-        }
-        self.workers.clone_from(&state.workers);
-
-        self.task = JoinSet::new();
-        // The ports in a container's own network are not those of the VIP.
-        let Some(master) = state.master.as_ref().ok().filter(|master| master.place < Place::OwnNetwork)
-        else {
-            let mut offer = locked(&self.shared.offer);
-            *offer = match offer.take() {
-                Some(Offer { certificates, .. }) if state.master.is_err() => {
-                    Some(Offer { certificates, is_down: true, ..Offer::default() })
-                }
-                _ => None,
-            };
+        self.tasks = JoinSet::new();
+        let mut facts = locked(&self.shared.sites);
+        let Ok(master) = &state.master else {
+            facts.progress = if state.is_unclear() { Progress::Impossible } else { Progress::Pending };
+            facts.error = None;
             return;
         };
 
-        let all_sites = state.info.as_ref().map(|info| &info.tls_sites).filter(|all| all.len() <= MAX_SITES);
-        locked(&self.shared.offer).get_or_insert_default().sites =
-            all_sites.map(|all| all.iter().map(TlsSite::label).collect());
-        locked(&self.shared.offer).get_or_insert_default().is_down = false;
+        match &state.configuration {
+            Configuration::Reading => facts.progress = Progress::Pending,
+            Configuration::Hidden => {
+                *facts = SiteFacts { progress: Progress::Impossible, ..SiteFacts::default() }
+            }
+            // nginx has not loaded an invalid configuration, so the last result stays.
+            Configuration::Invalid(error) => {
+                (facts.progress, facts.error) = (Progress::Ended, Some(error.clone()))
+            }
+            Configuration::Read { info, command, at } => {
+                locked(&self.shared.http_sockets).clone_from(&info.http_sockets);
+                // The files and ports of a container are not those of this host.
+                if master.place >= Place::Container {
+                    *facts = SiteFacts { progress: Progress::Impossible, ..SiteFacts::default() };
+                    return;
+                }
 
-        if let Some(info) = &state.info {
-            self.sites = info.tls_sites.iter().take(MAX_SITES).cloned().collect();
-        }
-        if master.place == Place::Container {
-            self.sites.iter_mut().for_each(|site| site.file = None);
-        }
-        self.task.spawn(run(master.pid, self.sites.clone(), self.shared.clone()));
-    }
-}
-
-async fn run(master: u32, sites: Vec<TlsSite>, shared: Arc<Shared>) {
-    let sockets = spawn_blocking(move || sockets_of(master)).await.unwrap_or_default();
-    locked(&shared.offer).get_or_insert_default().sockets.clone_from(&sockets);
-
-    // Only now, because nginx does not notice a later change of a file.
-    let files = sites.clone();
-    let read =
-        move || files.iter().filter_map(|it| Some((it.label(), validity_in(it.file.as_ref()?)?))).collect();
-    let mut certificates: BTreeMap<String, Validity> = spawn_blocking(read).await.unwrap_or_default();
-    sleep(RELOAD_TIME).await;
-
-    loop {
-        for site in &sites {
-            // The files may have a port that nginx has not loaded, and on which another program listens.
-            let listens =
-                sockets.as_ref().is_none_or(|all| all.iter().any(|it| it.port() == site.address.port()));
-            if listens && let Ok(Some(validity)) = timeout(HANDSHAKE_TIMEOUT, served_validity(site)).await {
-                certificates.insert(site.label(), validity);
+                (facts.progress, facts.error) = (Progress::Pending, None);
+                let files =
+                    Files { outline: info.outline.clone(), log_dirs: info.log_dirs.clone(), read_at: *at };
+                *locked(&self.shared.files) = Some(files.clone());
+                self.tasks.spawn(files::watch(command.clone(), files, self.shared.clone()));
+                self.tasks.spawn(run(
+                    master.pid,
+                    info.outline.clone(),
+                    self.host_sites.clone(),
+                    self.shared.clone(),
+                ));
             }
         }
-        locked(&shared.offer).get_or_insert_default().certificates.clone_from(&certificates);
-        sleep(INTERVAL).await;
     }
 }
 
-fn sockets_of(master: u32) -> Option<BTreeSet<SocketAddr>> {
-    let inodes = processes::socket_inodes(&processes::open_files(master)?);
-    let listeners = processes::listeners(master, &inodes);
-    (!inodes.is_empty()).then(|| listeners.iter().map(|listener| listener.address).collect())
+/// What the processes and the files show.
+struct Loaded {
+    sites: Vec<Site>,
+    /// These sockets for IPv6 also accept IPv4, and nginx has no other one for that.
+    for_both_families: Vec<SocketAddr>,
+    /// They are only read now, because nginx does not notice a later change.
+    certificates: HashMap<PathBuf, Option<Certificate>>,
+    workers: u64,
 }
 
-/// The dates of the first certificate in a file.
-fn validity_in(file: &Path) -> Option<Validity> {
-    let file = std::fs::File::open(file).ok()?;
-    Validity::of(&CertificateDer::from_pem_reader(file.take(MAX_FILE)).ok()?)
-}
+impl Loaded {
+    /// This can block.
+    fn read(master: u32, outline: &Outline, host_sites: &[Pattern]) -> Loaded {
+        let inodes = processes::socket_inodes(&processes::open_files(master).unwrap_or_default());
+        let listeners = processes::listeners(master, &inodes);
+        let ports: HashSet<u16> = listeners.iter().map(|listener| listener.address.port()).collect();
 
-/// The dates of the certificate that a client gets. `None`: this host cannot ask its own nginx.
-async fn served_validity(site: &TlsSite) -> Option<Validity> {
-    let address = liveness::reachable(site.address);
-    if !site.may_connect || !(address.ip().is_loopback() || local::has_address(address.ip())) {
-        return None;
+        // The files may have a port that nginx has not loaded, or name an address by a host name.
+        let mut sites = outline.sites.clone();
+        sites.retain(|site| inodes.is_empty() || ports.contains(&site.address.port()));
+        sites.extend(listeners.iter().map(|it| Site { name: String::new(), address: it.address, tls: None }));
+        sites.retain(|Site { name, address, .. }| {
+            !host_sites.iter().any(|it| it.matches(name) || it.matches(&sites::label(name, address.port())))
+        });
+
+        let mut certificates = HashMap::new();
+        for file in sites.iter().filter_map(|site| site.tls.as_ref()?.file.as_ref()) {
+            certificates.entry(file.clone()).or_insert_with(|| Certificate::read(file));
+        }
+
+        let takes_ipv4 = |it: &&Listener| it.address.is_ipv6() && it.may_accept(any_ipv4(it.address));
+        let for_both_families = listeners.iter().filter(takes_ipv4).map(|it| it.address).collect();
+        let started =
+            processes::children(master).into_iter().filter_map(|pid| Some(processes::stat(pid)?.started));
+        let workers = (u64::from(master) << 40) ^ started.max().unwrap_or_default();
+        Loaded { sites, for_both_families, certificates, workers }
     }
 
-    let name = match &site.name {
-        Some(name) => ServerName::try_from(name.replace('*', "any")).ok()?,
-        None => address.ip().into(),
+    fn by_file(&self, site: &Site) -> Tls {
+        let file = site.tls.as_ref().and_then(|tls| tls.file.as_ref());
+        let certificate = file.and_then(|file| self.certificates.get(file)?.as_ref());
+        certificate.map(|certificate| certificate.for_name(&site.name)).unwrap_or_default()
+    }
+
+    /// Asks these sites. Returns all sites, and those that may recover without a reload.
+    async fn ask<'a>(&'a self, asked: &HashSet<usize>, before: &Sites) -> (Sites, HashSet<usize>) {
+        let (mut all, mut again, mut round) = (Sites::new(), HashSet::new(), Round::<'a>::new());
+        for (at, site) in self.sites.iter().enumerate() {
+            let mut state = Tls::None;
+            if let Some(tls) = &site.tls {
+                let is_asked = asked.contains(&at);
+                let answer = if is_asked { round.ask(site, tls).await } else { Answer::None };
+                let last = before.get(&site.address).and_then(|names| names.get(&site.name)).copied();
+                state = match &answer {
+                    Answer::Shows(certificate) => certificate.for_name(&site.name),
+                    Answer::Refused => Tls::Refused,
+                    Answer::CannotAsk => self.by_file(site),
+                    Answer::None => {
+                        last.filter(|last| *last != Tls::None).unwrap_or_else(|| self.by_file(site))
+                    }
+                };
+
+                // nginx reads a certificate that is given by a variable for each handshake.
+                let is_bad = state == Tls::Refused
+                    || matches!(state, Tls::Certificate { due, .. } if due <= clock::wall());
+                if is_asked && (matches!(answer, Answer::None) || (is_bad && tls.file.is_none())) {
+                    again.insert(at);
+                }
+            }
+            all.entry(site.address).or_default().entry(site.name.clone()).or_insert(state);
+        }
+
+        for socket in &self.for_both_families {
+            if let Some(names) = all.get(socket).cloned() {
+                all.entry(any_ipv4(*socket)).or_insert(names);
+            }
+        }
+        (all, again)
+    }
+}
+
+fn any_ipv4(socket: SocketAddr) -> SocketAddr {
+    (Ipv4Addr::UNSPECIFIED, socket.port()).into()
+}
+
+async fn run(master: u32, outline: Arc<Outline>, host_sites: Arc<[Pattern]>, shared: Arc<Shared>) {
+    let digest = outline.digest;
+    let loaded = spawn_blocking(move || Loaded::read(master, &outline, &host_sites)).await;
+    let Some(loaded) = loaded.ok().filter(|loaded| loaded.sites.len() <= MAX_SITES / 2) else {
+        tracing::warn!("nginx has more than {} sites, so the hosts' sites are not compared", MAX_SITES / 2);
+        locked(&shared.sites).progress = Progress::Impossible;
+        return;
     };
-    let connector = tokio_rustls::TlsConnector::from(tls::config(None).ok()?);
-    let stream = connector.connect(name, TcpStream::connect(address).await.ok()?).await.ok()?;
-    Validity::of(stream.get_ref().1.peer_certificates()?.first()?)
+
+    let with_tls: HashSet<usize> =
+        (0..loaded.sites.len()).filter(|at| loaded.sites[*at].tls.is_some()).collect();
+    if !with_tls.is_empty() {
+        sleep(RELOAD_TIME).await;
+    }
+
+    loop {
+        let (mut asked, mut pause, began) = (with_tls.clone(), RETRY_INTERVALS.0, Instant::now());
+        loop {
+            let before = locked(&shared.sites).found.clone();
+            let (sites, again) =
+                loaded.ask(&asked, before.as_ref().map_or(&Sites::new(), |it| &it.sites)).await;
+            let found = Arc::new(Found { sites, digest, workers: loaded.workers });
+            {
+                let mut facts = locked(&shared.sites);
+                facts.progress = Progress::Ended;
+                facts.found = before.filter(|before| *before == found).or(Some(found));
+            }
+
+            if again.is_empty() || began.elapsed() >= INTERVAL {
+                break;
+            }
+            sleep(pause).await;
+            (asked, pause) = (again, RETRY_INTERVALS.1.min(pause * 2));
+        }
+        tokio::time::sleep_until(began + INTERVAL).await;
+    }
 }

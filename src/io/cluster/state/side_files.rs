@@ -6,7 +6,7 @@ use super::migration::{self, Record};
 use super::removals::Removal;
 use super::{
     ALERTS, APPLIED, Alerts, COPIES, GENERATION, HISTORY, HOOKS, History, HookRecord, LEASE, MOVES, OUTAGES,
-    OWNERS, PEERS, PORTS, Peers, REMOVALS, StateError, TERM, TOKENS, UNCHANGED, UNREADABLE, format,
+    OWNERS, PEERS, PORTS, Peers, REMOVALS, SITES, StateError, TERM, TOKENS, UNCHANGED, UNREADABLE, format,
 };
 use crate::config::Copies;
 use crate::io::api::events;
@@ -14,6 +14,7 @@ use crate::io::api::history::Note;
 use crate::io::cluster::identity::store::StateDir;
 use haclusterd_proto::history::OwnerChange;
 use haclusterd_proto::settings::Settings;
+use haclusterd_proto::sites::SiteReport;
 use haclusterd_proto::token::TokenRecord;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -56,6 +57,7 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
         PORTS => {
             (format::load::<Vec<super::ports::Stored>>(path).map(drop), "the owners show the VIPs' ports")
         }
+        SITES => (format::load::<SiteReport>(path).map(drop), "no host counts as behind this one"),
         OWNERS => (format::load::<Vec<OwnerChange>>(path).map(drop), "the other nodes send their history"),
         OUTAGES => (format::load::<Vec<Note>>(path).map(drop), "the other nodes send their outages"),
         ALERTS => (format::load::<Alerts>(path).map(drop), "an alert may be sent once more"),
@@ -88,6 +90,7 @@ pub(crate) fn unreadable(dir: &Path) -> Result<Vec<Unreadable>, StateError> {
         UNCHANGED,
         REMOVALS,
         PORTS,
+        SITES,
         OWNERS,
         OUTAGES,
         ALERTS,

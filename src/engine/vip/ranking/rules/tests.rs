@@ -111,7 +111,7 @@ prop_compose! {
         let severity = |degree| if has_details { Severity { is_fatal: is_last_resort, degree } } else { Severity::WORST };
         let standing = Standing { failure, is_last_resort, is_held_down };
         // Beside a node of 0.6.0, no port counts as lacking.
-        Health { checks, standing, of_standing: failure.map(severity), blockage, cloud_refuses, lacks: 0 }
+        Health { checks, standing, of_standing: failure.map(severity), blockage, cloud_refuses, ..Health::default() }
     }
 }
 

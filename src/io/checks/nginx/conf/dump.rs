@@ -1,10 +1,15 @@
 //! Splits the output of `nginx -T` into files, and finds the files that an `include` directive names.
 
 use glob::{MatchOptions, Pattern};
+use siphasher::sip::SipHasher13;
 use std::collections::BTreeMap;
+use std::hash::Hasher;
+use std::path::Path;
 
 /// nginx prints this and the path before each file.
 const FILE_HEADER: &str = "# configuration file ";
+/// The files in these directories, which are beside the main file, may differ between hosts.
+const HOST_DIRECTORIES: [&str; 2] = ["local", "modules-enabled"];
 /// Linux's maximum length of a path and of a file name, in bytes.
 const PATH_MAX: usize = 4096;
 const NAME_MAX: usize = 255;
@@ -48,6 +53,25 @@ impl<'a> Dump<'a> {
             );
         }
         Ok(dump)
+    }
+
+    /// The directory of the main file.
+    pub(super) fn directory(&self) -> &'a Path {
+        Path::new(self.files[0].name).parent().unwrap_or(Path::new("/"))
+    }
+
+    /// L4: equal on hosts that have the same files, apart from those in [`HOST_DIRECTORIES`]. Nodes store and compare it, so it must
+    /// stay the same in later releases.
+    pub(super) fn digest(&self) -> u64 {
+        let mut hasher = SipHasher13::new();
+        for File { name, text } in &self.files {
+            let relative = Path::new(name).strip_prefix(self.directory());
+            if !relative.is_ok_and(|path| HOST_DIRECTORIES.iter().any(|dir| path.starts_with(dir))) {
+                hasher.write(text.as_bytes());
+                hasher.write(&[0]);
+            }
+        }
+        hasher.finish()
     }
 
     fn end_last(&mut self, text: &'a str) {

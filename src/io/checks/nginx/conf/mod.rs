@@ -20,7 +20,7 @@ mod servers;
 mod tests;
 mod walk;
 
-pub(crate) use servers::TlsSite;
+pub(crate) use servers::{Site, SiteTls};
 
 use built::BuildDefaults;
 use dump::Dump;
@@ -30,7 +30,8 @@ use servers::Server;
 use std::collections::HashSet;
 use std::hash::Hash;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use walk::walk;
 
@@ -53,7 +54,18 @@ pub(crate) struct NginxInfo {
     pub http_sockets: Vec<SocketAddr>,
     /// There is a `server` block.
     pub has_server: bool,
-    pub tls_sites: Vec<TlsSite>,
+    pub outline: Arc<Outline>,
+}
+
+/// What the hosts compare of a configuration, and where it comes from.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Outline {
+    pub sites: Vec<Site>,
+    /// Of all files, except those that belong to the host.
+    pub digest: u64,
+    pub files: Vec<PathBuf>,
+    /// The certificates and keys, and the directories in which a new file could be included.
+    pub other_paths: Vec<PathBuf>,
 }
 
 /// A file that nginx logs to.
@@ -70,7 +82,11 @@ pub(crate) struct Log {
 /// If nginx cannot be run, its configuration is invalid, it takes longer than the timeout, or its output cannot be read.
 pub(crate) async fn find(command: &[String], timeout: Duration) -> Result<NginxInfo, String> {
     let (version, dump) = run::version_and_dump(command, timeout).await?;
-    read(command, &version, &dump)
+    // With thousands of sites, this takes too long for a thread that runs checks.
+    let command = command.to_vec();
+    tokio::task::spawn_blocking(move || read(&command, &version, &dump))
+        .await
+        .map_err(|error| error.to_string())?
 }
 
 /// Reads the configuration from the output of `nginx -V` and `nginx -T`. `command`: the command that starts nginx.
@@ -80,8 +96,7 @@ pub(crate) fn read(command: &[String], version: &str, dump: &str) -> Result<Ngin
     let dump = Dump::read(dump)?;
     let mut collected = Collected::default();
     walk(&dump, &command_line.directives, |path, words| collected.take(path, words))?;
-    let dir = Path::new(dump.files[0].name).parent().unwrap_or(Path::new("/"));
-    Ok(collected.finish(&defaults, dir))
+    Ok(collected.finish(&defaults, &dump))
 }
 
 /// Collects directives while the configuration is read.
@@ -93,12 +108,26 @@ struct Collected {
     servers: Vec<Server>,
     /// The first `ssl_certificate` of the `http` block.
     certificate: Option<String>,
+    /// See [`Outline::other_paths`]. They can be relative.
+    other_paths: Vec<PathBuf>,
 }
 
 impl Collected {
     /// Takes a directive. `path`: names of the blocks that contain it, from the outermost one. `words`: its name and arguments.
     fn take(&mut self, path: &[&str], words: &[&str]) {
         self.logs.take(path, words);
+        match words {
+            ["ssl_certificate" | "ssl_certificate_key", file] if !file.contains(['$', ':']) => {
+                self.other_paths.push(file.into())
+            }
+            ["include", pattern] => {
+                let fixed = pattern.split_once(['*', '?', '[']).map(|(fixed, _)| fixed);
+                self.other_paths
+                    .extend(fixed.map(|it| it.rsplit_once('/').map_or("", |(dir, _)| dir).into()));
+            }
+            _ => {}
+        }
+
         match (path, words) {
             ([], ["pid", file]) => self.pid = Some((*file).into()),
             (["events"], ["worker_connections", count]) => self.worker_connections = count.parse().ok(),
@@ -115,8 +144,14 @@ impl Collected {
         }
     }
 
-    /// `dir`: the directory of the main file.
-    fn finish(self, defaults: &BuildDefaults, dir: &Path) -> NginxInfo {
+    fn finish(self, defaults: &BuildDefaults, dump: &Dump) -> NginxInfo {
+        let dir = dump.directory();
+        let outline = Outline {
+            sites: servers::sites(&self.servers, self.certificate.as_deref(), dir),
+            digest: dump.digest(),
+            files: dump.files.iter().map(|file| file.name.into()).collect(),
+            other_paths: unique(self.other_paths.iter().map(|path| dir.join(path))),
+        };
         let (logs, log_dirs) = self.logs.finish(defaults);
         NginxInfo {
             pid_file: defaults.path(self.pid.as_deref().unwrap_or(&defaults.pid)),
@@ -126,7 +161,7 @@ impl Collected {
             endpoints: servers::endpoints(&self.servers),
             http_sockets: servers::http_sockets(&self.servers),
             has_server: !self.servers.is_empty(),
-            tls_sites: servers::tls_sites(&self.servers, self.certificate.as_deref(), dir),
+            outline: Arc::new(outline),
         }
     }
 }

@@ -3,37 +3,35 @@
 //!
 //! That holds for the `http` block, because nginx creates a request only when the first byte arrives. `stream`
 //! and `mail` begin their session at once. And on a port with both TLS and the PROXY protocol, nginx logs the
-//! error "broken header". Also lists the sites with TLS.
+//! error "broken header". Also lists the sites.
 
 use super::listen::Listen;
 use super::unique;
+use haclusterd_proto::sites::MAX_NAME;
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// A `server` block at one port with TLS.
+/// A name at one address, or the address itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TlsSite {
-    /// The first `server_name` that a client could send. It may have a `*`.
-    pub name: Option<String>,
+pub(crate) struct Site {
+    /// In lower case. It may have a `*`. Empty for the address itself.
+    pub name: String,
     /// As configured, so it can be a wildcard.
     pub address: SocketAddr,
+    /// `None`: it has no certificate of its own.
+    pub tls: Option<SiteTls>,
+}
+
+/// Where a site's certificate is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct SiteTls {
+    /// The number of its `server` block.
+    pub block: usize,
     /// A handshake is harmless there.
     pub may_connect: bool,
     /// Its first `ssl_certificate`. `None`: that has a variable.
     pub file: Option<PathBuf>,
-}
-
-impl TlsSite {
-    /// The same on all nodes, unless the site is on one host's own address.
-    pub(crate) fn label(&self) -> String {
-        let name = self.name.as_deref().unwrap_or("*");
-        if self.address.ip().is_unspecified() {
-            format!("{name}:{}", self.address.port())
-        } else {
-            format!("{name} at {}", self.address)
-        }
-    }
 }
 
 /// A `server` block.
@@ -46,8 +44,10 @@ pub(super) struct Server {
     listens: Vec<Listen>,
     /// `ssl on`, from old versions of nginx.
     tls: bool,
-    name: Option<String>,
+    names: Vec<String>,
     certificate: Option<String>,
+    /// `ssl_reject_handshake on`
+    rejects_handshake: bool,
 }
 
 impl Server {
@@ -63,11 +63,11 @@ impl Server {
                 self.has_listen = true;
                 self.listens.extend(Listen::read(words));
             }
-            ["server_name", names @ ..] if self.name.is_none() => {
-                let name =
-                    names.iter().find(|name| !["", "_"].contains(name) && !name.starts_with(['~', '$']));
-                self.name = name.map(|name| name.trim_start_matches('.').to_ascii_lowercase());
+            ["server_name", names @ ..] => {
+                let names = names.iter().map(|name| name.trim_start_matches('.').to_ascii_lowercase());
+                self.names.extend(names.filter(|name| is_name(name)));
             }
+            ["ssl_reject_handshake", "on"] => self.rejects_handshake = true,
             ["ssl_certificate", file] if self.certificate.is_none() => {
                 self.certificate = Some((*file).into())
             }
@@ -80,6 +80,12 @@ impl Server {
         let listens = if self.has_listen { self.listens.clone() } else { vec![Listen::implied()] };
         listens.into_iter().map(|listen| Listen { tls: listen.tls || self.tls, ..listen }).collect()
     }
+}
+
+/// Whether a `server_name` is one by which clients could ask for a site on any host.
+fn is_name(name: &str) -> bool {
+    let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "*.-_".contains(c));
+    is_plain && name.len() <= MAX_NAME && !["", "_", "-", "localhost"].contains(&name)
 }
 
 /// Returns the harmless addresses as configured, so with wildcards. Those that a loopback address reaches come
@@ -110,8 +116,8 @@ pub(super) fn http_sockets(servers: &[Server]) -> Vec<SocketAddr> {
     unique(of_http.flat_map(Server::listens).map(|listen| listen.address))
 }
 
-/// Returns one site for each name and port. `inherited`: the certificate of the `http` block. `dir`: where relative paths begin.
-pub(super) fn tls_sites(servers: &[Server], inherited: Option<&str>, dir: &Path) -> Vec<TlsSite> {
+/// Returns one site for each name and address. `inherited`: the certificate of the `http` block. `dir`: where relative paths begin.
+pub(super) fn sites(servers: &[Server], inherited: Option<&str>, dir: &Path) -> Vec<Site> {
     let harmless: HashSet<SocketAddr> = endpoints(servers).into_iter().collect();
     // One `ssl` counts for all servers at its address.
     let with_tls: HashSet<SocketAddr> = servers
@@ -121,31 +127,32 @@ pub(super) fn tls_sites(servers: &[Server], inherited: Option<&str>, dir: &Path)
         .map(|listen| listen.address)
         .collect();
 
-    let mut sites = Vec::new();
-    for server in servers {
-        // Without one, nginx would log an error for each handshake.
-        let Some(certificate) = server.certificate.as_deref().or(inherited.filter(|_| server.is_http)) else {
-            continue;
-        };
-        let file = (!certificate.contains('$')).then(|| dir.join(certificate));
-        // A variable is usually the name, and there is no certificate for a made-up one.
-        let has_certificate = file.is_some() || server.name.as_ref().is_some_and(|name| !name.contains('*'));
+    // Beside blocks with names, one without usually turns clients away, and has a dummy certificate.
+    let named = servers.iter().filter(|server| !server.names.is_empty()).flat_map(Server::listens);
+    let named: HashSet<SocketAddr> = named.map(|listen| listen.address).collect();
 
-        for Listen { address, .. } in server.listens().into_iter().filter(|it| with_tls.contains(&it.address))
-        {
-            let may_connect = has_certificate && harmless.contains(&address);
-            sites.push(TlsSite { name: server.name.clone(), address, may_connect, file: file.clone() });
+    let (mut sites, mut seen) = (Vec::new(), HashSet::new());
+    for (block, server) in servers.iter().enumerate() {
+        // Without one, nginx would log an error for each handshake.
+        let certificate = server.certificate.as_deref().or(inherited.filter(|_| server.is_http));
+        let certificate = certificate.filter(|_| !server.rejects_handshake);
+
+        for Listen { address, .. } in server.listens() {
+            let names = server.names.iter().map(String::as_str).chain([""]);
+            // The first block with a name gets its clients.
+            for name in names.filter(|name| !address.ip().is_loopback() && seen.insert((address, *name))) {
+                let has_tls = with_tls.contains(&address) && !(name.is_empty() && named.contains(&address));
+                let tls = certificate.filter(|_| has_tls).map(|certificate| {
+                    let file = (!certificate.contains('$') && !certificate.starts_with("data:"))
+                        .then(|| dir.join(certificate));
+                    // A variable is usually the name, and there is no certificate for a made-up one.
+                    let has_certificate = file.is_some() || !(name.is_empty() || name.contains('*'));
+                    SiteTls { block, may_connect: has_certificate && harmless.contains(&address), file }
+                });
+                sites.push(Site { name: name.to_owned(), address, tls });
+            }
         }
     }
-
-    // Beside blocks with names, one without usually turns clients away, and has a dummy certificate.
-    let named: HashSet<SocketAddr> =
-        sites.iter().filter(|site| site.name.is_some()).map(|site| site.address).collect();
-    sites.retain(|site| site.name.is_some() || !named.contains(&site.address));
-    sites.retain(|site| !site.address.ip().is_loopback());
-
-    let mut labels = HashSet::new();
-    sites.retain(|site| labels.insert(site.label()));
     sites
 }
 

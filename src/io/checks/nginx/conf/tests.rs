@@ -27,6 +27,10 @@ fn endpoints(addresses: &[&str]) -> Vec<SocketAddr> {
     addresses.iter().map(|address| address.parse().unwrap()).collect()
 }
 
+fn without_outline(info: NginxInfo) -> NginxInfo {
+    NginxInfo { outline: Arc::default(), ..info }
+}
+
 /// Reads a configuration that consists of one file. `arguments`: nginx's command line.
 fn parse(arguments: &[&str], text: &str) -> NginxInfo {
     let dump = format!("# configuration file /etc/nginx/nginx.conf:\n{text}");
@@ -45,9 +49,9 @@ fn debians_configuration_is_read() {
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80"]),
         http_sockets: endpoints(&["0.0.0.0:80", "[::]:80"]),
         has_server: true,
-        tls_sites: Vec::new(),
+        outline: Arc::default(),
     };
-    assert_eq!(read(&command(&[]), DEBIAN, dump), Ok(expected));
+    assert_eq!(read(&command(&[]), DEBIAN, dump).map(without_outline), Ok(expected));
 }
 
 #[test]
@@ -68,9 +72,9 @@ fn configuration_with_several_sites_is_read() {
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
         http_sockets: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
         has_server: true,
-        tls_sites: Vec::new(),
+        outline: Arc::default(),
     };
-    assert_eq!(read(&command(&[]), DEBIAN, dump), Ok(expected));
+    assert_eq!(read(&command(&[]), DEBIAN, dump).map(without_outline), Ok(expected));
 }
 
 #[test]
@@ -89,9 +93,9 @@ fn openresty_configuration_with_lua_is_read() {
         endpoints: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
         http_sockets: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
         has_server: true,
-        tls_sites: Vec::new(),
+        outline: Arc::default(),
     };
-    assert_eq!(read(&command(&[]), OPENRESTY, dump), Ok(expected));
+    assert_eq!(read(&command(&[]), OPENRESTY, dump).map(without_outline), Ok(expected));
 }
 
 #[test]
@@ -105,21 +109,40 @@ fn options_on_the_command_line_count() {
 }
 
 #[test]
-fn sites_with_tls_have_a_name_and_a_certificate() {
-    let text = "http { server { listen 80; listen 443 ssl; listen 444 ssl; listen [::]:444 ssl; listen [::1]:445 ssl; server_name _; } \
-                server { listen 443; server_name ~^x .A.test; ssl_certificate /a; } \
-                server { listen 443; server_name *.b.test; ssl_certificate /$ssl_server_name; } ssl_certificate /all; } \
+fn each_name_is_a_site_with_the_certificate_of_its_first_block() {
+    let text = "http { server { listen 80; listen 443 ssl; listen 444 ssl; listen [::1]:445 ssl; server_name _ localhost; } \
+                server { listen 443; server_name ~^x .A.test $hostname; server_name www.a.test; ssl_certificate /a; } \
+                server { listen 443; server_name *.b.test c.test a.test; ssl_certificate /$ssl_server_name; } \
+                server { listen 80; listen 443; server_name d.test; ssl_reject_handshake on; } ssl_certificate /all; } \
                 stream { server { listen 993 ssl; ssl_certificate /mail; } }";
-    let sites = parse(&[], text).tls_sites;
-    let sites: Vec<_> =
-        sites.iter().map(|it| format!("{} {} {:?}", it.label(), it.may_connect, it.file)).collect();
+    let describe = |Site { name, address, tls }: &Site| {
+        let tls = tls.as_ref().map(|tls| format!(" {} {:?}", tls.may_connect, tls.file));
+        format!("{name}:{}{}", address.port(), tls.unwrap_or_default())
+    };
     let expected = [
-        r#"*:444 true Some("/all")"#,
+        ":80",
+        ":443",
+        r#":444 true Some("/all")"#,
         r#"a.test:443 true Some("/a")"#,
+        r#"www.a.test:443 true Some("/a")"#,
         "*.b.test:443 false None",
-        r#"*:993 false Some("/mail")"#,
+        "c.test:443 true None",
+        "d.test:80",
+        "d.test:443",
+        r#":993 false Some("/mail")"#,
     ];
-    assert_eq!(sites, expected);
+    assert_eq!(Vec::from_iter(parse(&[], text).outline.sites.iter().map(describe)), expected);
+}
+
+#[test]
+fn digest_leaves_out_the_files_of_the_host_and_never_changes() {
+    let digest = |file: &str, text: &str| {
+        parse(&[], &format!("a;\n# configuration file /etc/nginx/{file}:\n{text}")).outline.digest
+    };
+    assert_ne!(digest("sites-enabled/a", "b;"), digest("sites-enabled/a", "c;"));
+    assert_ne!(digest("locale.conf", "b;"), digest("locale.conf", "c;"));
+    assert_eq!(digest("local/a", "b;"), digest("modules-enabled/b.conf", "c;"));
+    assert_eq!(digest("local/a", "b;"), siphasher::sip::SipHasher13::new().hash(b"a;\n\0"));
 }
 
 #[test]
@@ -162,9 +185,9 @@ async fn configuration_of_a_real_nginx_is_read() {
         endpoints: vec![address],
         http_sockets: vec![address],
         has_server: true,
-        tls_sites: Vec::new(),
+        outline: Arc::default(),
     };
-    assert_eq!(find(&command, TIMEOUT).await, Ok(expected));
+    assert_eq!(find(&command, TIMEOUT).await.map(without_outline), Ok(expected));
 
     fs::write(&file, "events {} http { nonsense; }").unwrap();
     let error = find(&command, TIMEOUT).await.unwrap_err();

@@ -1,0 +1,121 @@
+//! Tells the engine which sites this host has, and finds the problems that need a clock or nginx's files.
+
+use crate::config::{Config, Vip};
+use crate::engine::Listing;
+use crate::io::checks::nginx::{Found, Progress, SiteFacts};
+use haclusterd_proto::Level;
+use haclusterd_proto::control::Snapshot;
+use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::sites::{self, Sites, Survey, Tls};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+/// The sites of all nginx of this host that clients of a VIP could use.
+#[derive(Default)]
+pub(in crate::daemon) struct OwnSites {
+    /// The results and addresses from which the survey was made.
+    found: Vec<Arc<Found>>,
+    ips: BTreeSet<IpAddr>,
+    survey: Arc<Survey>,
+    /// The progress in the last [`Listing`]. `None`: there was none.
+    progress: Option<Progress>,
+    error: Option<String>,
+}
+
+impl OwnSites {
+    /// Returns what the engine must learn. `facts`: those of each check of nginx. `now`: seconds since 1970.
+    pub(crate) fn update(&mut self, facts: &[SiteFacts], config: &Config, now: i64) -> Option<Listing> {
+        let progress = facts.iter().map(|it| it.progress).max().unwrap_or(Progress::Impossible);
+        let found: Vec<Arc<Found>> = facts.iter().filter_map(|it| it.found.clone()).collect();
+        let ips = config.all_vips().filter(|vip| !config.ignores_nginx(vip)).flat_map(Vip::ips).collect();
+        self.error = facts.iter().find_map(|it| it.error.clone());
+
+        let mut is_new =
+            !found.iter().map(Arc::as_ptr).eq(self.found.iter().map(Arc::as_ptr)) || ips != self.ips;
+        if is_new {
+            self.survey = Arc::new(Survey { sites: on_vips(&found, &ips), expired_until: None });
+            (self.found, self.ips) = (found, ips);
+        }
+
+        let ends = sites::each(&self.survey.sites).filter_map(|(_, _, tls)| tls.ends());
+        let expired_until = ends.filter(|ends| *ends <= now).max();
+        if expired_until != self.survey.expired_until {
+            Arc::make_mut(&mut self.survey).expired_until = expired_until;
+            is_new = true;
+        }
+
+        is_new |= self.progress.replace(progress) != Some(progress);
+        is_new.then(|| match progress {
+            Progress::Pending => Listing::Pending,
+            Progress::Impossible => Listing::Impossible,
+            Progress::Ended if self.found.len() < facts.len() => Listing::Failed,
+            Progress::Ended => Listing::Found {
+                survey: self.survey.clone(),
+                digest: self.found.iter().fold(0, |all, it| all ^ it.digest),
+                workers: self.found.iter().fold(0, |all, it| all ^ it.workers),
+                at: now,
+            },
+        })
+    }
+
+    /// L3, L7. `now`: seconds since 1970.
+    pub(crate) fn problems(&self, snapshot: &Snapshot, now: i64) -> Vec<Problem> {
+        let node = &snapshot.node;
+        let mut problems = Vec::from_iter(
+            self.error.as_ref().map(|error| ProblemKind::NginxFilesFail { node, error }.into()),
+        );
+
+        // Until then, the remedy for an abandoned site would be refused.
+        if snapshot.members.iter().filter_map(|member| member.level).any(|level| level < Level::SITES) {
+            return problems;
+        }
+
+        // A second address is no further site.
+        let mut old = BTreeMap::new();
+        for (socket, name, tls) in sites::each(&self.survey.sites) {
+            if let Tls::Certificate { ends, due, .. } = tls
+                && due <= now
+            {
+                old.insert((name, socket.port()), ends);
+            }
+        }
+        if let Some(((name, port), &ends)) = old.iter().min_by_key(|(_, ends)| **ends) {
+            let sites = &sites::and_more(&sites::label(name, *port), old.len());
+            let time = SystemTime::UNIX_EPOCH + Duration::from_secs(ends.max(0).unsigned_abs());
+            let time = &humantime::format_rfc3339_seconds(time).to_string();
+            problems.push(ProblemKind::OldCertificate { node, sites, has_expired: ends <= now, time }.into());
+        }
+        problems
+    }
+}
+
+/// The sites at these addresses, or at all addresses of their families.
+fn on_vips(found: &[Arc<Found>], ips: &BTreeSet<IpAddr>) -> Sites {
+    let is_on_vip = |ip: IpAddr| {
+        ips.contains(&ip) || (ip.is_unspecified() && ips.iter().any(|vip| vip.is_ipv4() == ip.is_ipv4()))
+    };
+    let all = found.iter().flat_map(|found| &found.sites).filter(|(socket, _)| is_on_vip(socket.ip()));
+    all.map(|(socket, names)| (*socket, names.clone())).collect()
+}
+
+/// L3: a note for each node that lacks a site, until that is among the `problems`.
+pub(super) fn notes(snapshot: &Snapshot, problems: &[Problem]) -> Vec<String> {
+    let mut notes = Vec::new();
+    for member in snapshot.members.iter().filter(|member| member.lacks_sites()) {
+        let Some((first, count)) =
+            member.sites.as_ref().and_then(|it| Some((it.first_lack.as_ref()?, it.lacking)))
+        else {
+            continue;
+        };
+        if !problems.iter().any(|it| it.subject.as_ref() == Some(&member.name) && it.is_about_sites()) {
+            notes.push(format!(
+                "{} lacks {}; see `haclusterd sites`",
+                member.name,
+                sites::and_more(first, count)
+            ));
+        }
+    }
+    notes
+}

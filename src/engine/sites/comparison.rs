@@ -1,0 +1,212 @@
+//! Which of a VIP's sites each host lacks, and which hosts are behind (L1, L2, L4, L5).
+
+use haclusterd_proto::NodeId;
+use haclusterd_proto::sites::{self, Digests, SiteReport, SiteState, Sites, Tls};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+
+/// A member that may own VIPs.
+#[derive(Clone)]
+pub(super) struct Host {
+    pub node: NodeId,
+    pub name: String,
+    pub is_in_standby: bool,
+    /// Its last facts. `None`: none have arrived.
+    pub report: Option<Arc<SiteReport>>,
+}
+
+impl PartialEq for Host {
+    /// Reports can be large, and each new one is a change.
+    fn eq(&self, other: &Host) -> bool {
+        let key = |host: &Host| (host.node, host.is_in_standby, host.report.as_ref().map(Arc::as_ptr));
+        key(self) == key(other) && self.name == other.name
+    }
+}
+
+impl Host {
+    pub(super) fn sites(&self) -> Option<&Sites> {
+        Some(&self.report.as_ref()?.survey.as_ref()?.sites)
+    }
+
+    /// Whether it has looked for its sites, and has found no list.
+    fn cannot_list(&self) -> bool {
+        self.report.as_ref().is_some_and(|report| report.surveyed_by.is_some() && report.survey.is_none())
+    }
+
+    /// False once it is known not to have loaded the site.
+    pub(super) fn may_have(&self, socket: SocketAddr, name: &str) -> bool {
+        self.sites().is_none_or(|sites| find(sites, socket, name).is_some())
+    }
+
+    /// L4
+    fn is_behind(&self, other: &Host) -> bool {
+        let (Some(own), Some(theirs)) = (&self.report, &other.report) else { return false };
+        let (own, theirs) = (&own.digests, &theirs.digests);
+        // After a rollback, each has replaced the other's configuration.
+        has_replaced(theirs, own) && (!has_replaced(own, theirs) || own.loaded_at < theirs.loaded_at)
+    }
+}
+
+/// Whether the present configuration of `other` is an earlier one of `node`.
+fn has_replaced(node: &Digests, other: &Digests) -> bool {
+    node.all
+        .split_last()
+        .zip(other.all.last())
+        .is_some_and(|((_, earlier), present)| earlier.contains(present))
+}
+
+/// The latest time at which any host has seen a certificate expire.
+pub(super) fn expired_until<'a>(hosts: impl IntoIterator<Item = &'a Host>) -> Option<i64> {
+    hosts.into_iter().filter_map(|host| host.report.as_ref()?.survey.as_ref()?.expired_until).max()
+}
+
+/// The address on which a program listens for all addresses of this one's family.
+pub(super) fn wildcard(ip: IpAddr) -> IpAddr {
+    if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
+/// The site that a client gets at this address.
+fn find(sites: &Sites, socket: SocketAddr, name: &str) -> Option<Tls> {
+    let at = |ip| sites.get(&SocketAddr::new(ip, socket.port()))?.get(name).copied();
+    at(socket.ip()).or_else(|| at(wildcard(socket.ip())))
+}
+
+/// All that distinguishes one VIP's comparison from another's. Most VIPs have the same, so the work does not grow with their number.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Scope {
+    /// The VIP's addresses. One on which no host listens by name is replaced by its wildcard.
+    pub ips: BTreeSet<IpAddr>,
+    /// The listeners already show whether these are open (T3).
+    pub ports: BTreeSet<u16>,
+    /// Other ports do not belong to the VIP.
+    pub are_ports_written: bool,
+    /// See [`VipConfig::only`](crate::VipConfig::only).
+    pub only: Vec<String>,
+    /// Its owner, or else its last one.
+    pub owner: Option<NodeId>,
+    /// Its place in the owner's [`SiteReport::inherited`].
+    pub inheritance: Option<usize>,
+}
+
+/// A site that a VIP needs, and that a host would not serve.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Lack {
+    pub why: SiteState,
+    pub name: String,
+    pub port: u16,
+}
+
+impl Lack {
+    /// The first of these sites with its cause, and the number of the others. `None`: there is none.
+    pub(crate) fn in_words(lacks: &[Lack]) -> Option<String> {
+        let Lack { why, name, port } = lacks.first()?;
+        let cause = if *why == SiteState::Missing { String::new() } else { format!(" ({why})") };
+        Some(sites::and_more(&(sites::label(name, *port) + &cause), lacks.len()))
+    }
+}
+
+/// How the hosts compare for the VIPs of one [`Scope`].
+#[derive(Default)]
+pub(crate) struct Comparison {
+    /// In their order, so expired certificates come last.
+    lacks: BTreeMap<NodeId, Vec<Lack>>,
+    /// The sites that each host has not loaded.
+    missing: BTreeMap<NodeId, Arc<Sites>>,
+    /// Each host that is behind another, with that one.
+    behind: BTreeSet<(NodeId, NodeId)>,
+    owner: Option<NodeId>,
+}
+
+impl Comparison {
+    /// `None`: a host cannot list its sites, so nothing could be compared fairly.
+    pub(super) fn new(scope: &Scope, hosts: &[Host]) -> Option<Comparison> {
+        let hosts: Vec<&Host> =
+            hosts.iter().filter(|host| scope.only.is_empty() || scope.only.contains(&host.name)).collect();
+        if hosts.iter().any(|host| host.cannot_list()) {
+            return None;
+        }
+
+        let mut comparison = Comparison { owner: scope.owner, ..Comparison::default() };
+        let (needs, expired_until) = (needs(scope, &hosts), expired_until(hosts.iter().copied()));
+        for host in &hosts {
+            let ahead = hosts.iter().filter(|other| host.is_behind(other));
+            comparison.behind.extend(ahead.map(|other| (host.node, other.node)));
+
+            let Some(sites) = host.sites() else { continue };
+            let (mut lacks, mut missing) = (BTreeMap::new(), Sites::new());
+            for &(socket, name) in &needs {
+                let covers = |other: &&Host| {
+                    let tls = other.sites().and_then(|sites| find(sites, socket, name));
+                    matches!(tls, Some(Tls::Certificate { has_name: true, .. }))
+                };
+                let why = match find(sites, socket, name) {
+                    None => SiteState::Missing,
+                    Some(Tls::Refused) => SiteState::Refused,
+                    Some(Tls::Certificate { ends, .. }) if Some(ends) <= expired_until => SiteState::Expired,
+                    Some(Tls::Certificate { has_name: false, .. }) if hosts.iter().any(covers) => {
+                        SiteState::WrongCertificate
+                    }
+                    Some(_) => continue,
+                };
+                if why == SiteState::Missing {
+                    missing.entry(socket).or_default().insert(name.to_owned(), Tls::None);
+                }
+                lacks.insert((name, socket.port()), why);
+            }
+
+            let mut lacks: Vec<Lack> =
+                lacks.into_iter().map(|((name, port), why)| Lack { why, name: name.into(), port }).collect();
+            lacks.sort();
+            comparison.lacks.insert(host.node, lacks);
+            comparison.missing.insert(host.node, Arc::new(missing));
+        }
+        Some(comparison)
+    }
+
+    /// L2
+    pub(crate) fn lacks(&self, node: NodeId) -> &[Lack] {
+        self.lacks.get(&node).map_or(&[], Vec::as_slice)
+    }
+
+    pub(super) fn missing(&self, node: NodeId) -> Option<&Arc<Sites>> {
+        self.missing.get(&node).filter(|sites| !sites.is_empty())
+    }
+
+    /// L4
+    pub(crate) fn is_behind(&self, node: NodeId, other: NodeId) -> bool {
+        self.behind.contains(&(node, other))
+    }
+
+    /// L5: whether the node is behind the owner. If none is known, as after all hosts have booted, any other host counts.
+    pub(crate) fn ranks_as_behind(&self, node: NodeId) -> bool {
+        match self.owner {
+            Some(owner) => self.is_behind(node, owner),
+            None => self.behind.iter().any(|(behind, _)| *behind == node),
+        }
+    }
+}
+
+/// L1: the sites that the VIP needs, each at one of its addresses.
+fn needs<'a>(scope: &Scope, hosts: &[&'a Host]) -> Vec<(SocketAddr, &'a str)> {
+    let Some(owner) = hosts.iter().find(|host| Some(host.node) == scope.owner) else { return Vec::new() };
+    let inherited =
+        owner.report.as_ref().zip(scope.inheritance).and_then(|(report, at)| report.inherited.get(at));
+
+    // A host in standby may be the last one that a removal reaches.
+    let is_elsewhere = |(socket, name, _): &(SocketAddr, &str, Tls)| {
+        hosts.iter().any(|host| !host.is_in_standby && host.may_have(*socket, name))
+    };
+    let inherited = inherited.into_iter().flat_map(|it| sites::each(&it.sites)).filter(is_elsewhere);
+
+    let mut needs = Vec::new();
+    for (socket, name, tls) in owner.sites().into_iter().flat_map(sites::each).chain(inherited) {
+        let counts = match scope.ports.contains(&socket.port()) {
+            true => !name.is_empty() || tls != Tls::None,
+            false => !scope.are_ports_written,
+        };
+        let ips = scope.ips.iter().filter(|ip| counts && [**ip, wildcard(**ip)].contains(&socket.ip()));
+        needs.extend(ips.map(|ip| (SocketAddr::new(*ip, socket.port()), name)));
+    }
+    needs
+}

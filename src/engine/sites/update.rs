@@ -1,0 +1,168 @@
+//! Keeps [`Sites`] up to date when facts, members or owners change.
+
+use super::comparison::{self, Comparison, Host, Scope};
+use super::{SiteOverview, Sites};
+use crate::interface::VipConfig;
+use crate::time::Instant;
+use crate::view::View;
+use crate::{Action, Engine};
+use haclusterd_proto::sites::{Inheritance, SiteReport};
+use haclusterd_proto::{NodeId, VipId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+impl Engine {
+    /// The sites of all hosts.
+    #[must_use]
+    pub fn sites(&self) -> Arc<SiteOverview> {
+        self.node.sites.overview.clone()
+    }
+
+    /// Compares the hosts again where that is needed, and makes the VIPs due for which that is news.
+    pub(crate) fn update_sites(&mut self, now: Instant) {
+        if !self.node.sites.is_listed {
+            return;
+        }
+
+        let mut sites = std::mem::take(&mut self.node.sites);
+        let (view, me) = (self.view(now), self.me());
+        sites.of_others.retain(|node, _| !view.election.voters.is_removed(*node));
+
+        let mut vips = Vec::new();
+        for vip in self.vips.iter().filter(|vip| vip.config().ports.has_nginx && !vip.has_router()) {
+            if let Some(owner) = vip.held_term().map(|_| me).or(vip.owner_node()) {
+                sites.follow_owner(vip.id(), owner, me);
+            }
+            vips.push(vip.config());
+        }
+        let ids: BTreeSet<VipId> = vips.iter().map(|vip| vip.id).collect();
+        sites.owners.retain(|vip, _| ids.contains(vip));
+
+        let hosts = sites.hosts(&view);
+        if hosts != sites.overview.hosts() {
+            sites.review_inheritance(&hosts, &ids, me);
+        }
+        if !view.node.listening.is_in_force {
+            vips.clear();
+        }
+        let changed = sites.compare(&vips, sites.hosts(&view));
+
+        self.vips.mark(changed);
+        if !sites.published.as_ref().is_some_and(|published| Arc::ptr_eq(published, &sites.own)) {
+            sites.published = Some(sites.own.clone());
+            self.outbox.push(Action::PublishSites(sites.own.clone()));
+        }
+        self.node.sites = sites;
+    }
+}
+
+impl Sites {
+    /// The members that may own VIPs, by name.
+    fn hosts(&self, view: &View) -> Vec<Host> {
+        // A member that has been off since this daemon's start is only in the cluster document.
+        let unheard =
+            view.election.names.keys().copied().filter(|node| view.election.peers.get(*node).is_none());
+        let nodes: BTreeSet<NodeId> = view.other_members().chain(unheard).chain([view.me()]).collect();
+
+        let mut hosts = Vec::new();
+        for node in nodes.into_iter().filter(|node| !view.election.is_witness(*node)) {
+            let report = if node == view.me() { Some(&self.own) } else { self.of_others.get(&node) };
+            let (name, is_in_standby) = (view.name_of(node), view.of(node).is_in_standby());
+            hosts.push(Host { node, name, is_in_standby, report: report.cloned() });
+        }
+        hosts.sort_by(|a, b| a.name.cmp(&b.name));
+        hosts
+    }
+
+    /// L1: a VIP still needs the sites that this node lacks at its takeover, until another node takes it.
+    fn follow_owner(&mut self, vip: VipId, owner: NodeId, me: NodeId) {
+        let before = self.owners.insert(vip, owner);
+        // Without an earlier owner, this one has resumed the VIP with what it has stored.
+        if before == Some(owner) || (owner == me && before.is_none()) {
+            return;
+        }
+
+        let missing = self.by_vip.get(&vip).filter(|_| owner == me).and_then(|it| it.missing(me));
+        if missing.is_none() && !self.own.inherited.iter().any(|it| it.vips.contains(&vip)) {
+            return;
+        }
+
+        let inherited = &mut Arc::make_mut(&mut self.own).inherited;
+        inherited.retain_mut(|it| !(it.vips.remove(&vip) && it.vips.is_empty()));
+        let Some(missing) = missing else { return };
+        match inherited.iter_mut().find(|it| it.sites == *missing) {
+            Some(same) => drop(same.vips.insert(vip)),
+            None => inherited.push(Inheritance { vips: [vip].into(), sites: missing.clone() }),
+        }
+    }
+
+    /// L1: forgets the inherited sites that this host has got, or that no other member has.
+    fn review_inheritance(&mut self, hosts: &[Host], vips: &BTreeSet<VipId>, me: NodeId) {
+        // A daemon that has just started may not know all members yet.
+        let Some(own) = hosts.iter().find(|host| host.node == me && self.has_surveyed()) else { return };
+        let is_needed = |socket, name: &str| {
+            !own.may_have(socket, name) && hosts.iter().any(|host| host.may_have(socket, name))
+        };
+
+        self.change_own(|report| {
+            report.inherited.retain_mut(|inherited| {
+                let sites = Arc::make_mut(&mut inherited.sites);
+                sites.retain(|socket, names| {
+                    names.retain(|name, _| is_needed(*socket, name));
+                    !names.is_empty()
+                });
+                inherited.vips.retain(|vip| vips.contains(vip));
+                !sites.is_empty() && !inherited.vips.is_empty()
+            });
+        });
+    }
+
+    /// Returns the VIPs that have got another comparison.
+    fn compare(&mut self, vips: &[&VipConfig], hosts: Vec<Host>) -> Vec<VipId> {
+        let are_hosts_new = hosts != self.overview.hosts();
+        let known = if are_hosts_new { BTreeMap::new() } else { std::mem::take(&mut self.by_scope) };
+        let sockets = hosts.iter().filter_map(Host::sites).flat_map(|sites| sites.keys());
+        let named_ips: BTreeSet<IpAddr> = sockets.map(|socket| socket.ip()).collect();
+
+        let (mut by_scope, mut by_vip) = (BTreeMap::new(), BTreeMap::new());
+        for vip in vips {
+            let comparison =
+                by_scope.entry(self.scope(vip, &named_ips, &hosts)).or_insert_with_key(|scope| {
+                    known.get(scope).cloned().unwrap_or_else(|| Comparison::new(scope, &hosts).map(Arc::new))
+                });
+            by_vip.extend(comparison.clone().map(|comparison| (vip.id, comparison)));
+        }
+
+        let address = |all: &BTreeMap<VipId, Arc<Comparison>>, vip| all.get(vip).map(Arc::as_ptr);
+        let all = by_vip.keys().chain(self.by_vip.keys());
+        let changed: Vec<VipId> =
+            all.filter(|vip| address(&by_vip, vip) != address(&self.by_vip, vip)).copied().collect();
+
+        if are_hosts_new || !changed.is_empty() {
+            self.overview =
+                Arc::new(SiteOverview::new(hosts, by_scope.values().flatten().cloned().collect()));
+        }
+        (self.by_scope, self.by_vip) = (by_scope, by_vip);
+        changed
+    }
+
+    /// `named_ips`: the addresses on which any host listens.
+    fn scope(&self, vip: &VipConfig, named_ips: &BTreeSet<IpAddr>, hosts: &[Host]) -> Scope {
+        let owner = self.owners.get(&vip.id).copied();
+        let inheritance =
+            |report: &SiteReport| report.inherited.iter().position(|it| it.vips.contains(&vip.id));
+        let as_known = |ip: &IpAddr| if named_ips.contains(ip) { *ip } else { comparison::wildcard(*ip) };
+        Scope {
+            ips: vip.ips.iter().map(as_known).collect(),
+            ports: vip.ports.candidates.clone(),
+            are_ports_written: vip.ports.are_written,
+            only: vip.only.clone(),
+            owner,
+            inheritance: hosts
+                .iter()
+                .find(|host| Some(host.node) == owner)
+                .and_then(|host| inheritance(host.report.as_ref()?)),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Finds nginx and reads its configuration, again whenever it has new workers.
+
+use super::super::worker::BlockingWorker;
+use super::conf::{self, NginxInfo};
+use super::master::Source;
+use super::running::{self, Finder, Master, Place};
+use super::{READ_TIMEOUT, limit, processes};
+use crate::config::Nginx;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+use tokio::sync::Notify;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::{Instant, timeout};
+
+/// An inspection waits this long for `nginx -T`, which then goes on in the background. A restarted daemon needs results within 3 s.
+const READ_WAIT: Duration = Duration::from_secs(2);
+/// How often to look for new workers while all parts pass.
+const WORKERS_INTERVAL: Duration = Duration::from_secs(2);
+/// Timeout for finding nginx's processes in `/proc`.
+const PROC_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often to search for nginx while it does not run.
+const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause between attempts to read a configuration grows to this. Each attempt can add a line to the error log.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// An nginx and its configuration.
+pub(super) struct NginxState {
+    /// The master, or why none was found.
+    pub master: Result<Master, String>,
+    /// The workers' process IDs before the configuration was read. A worker that starts later may have a newer configuration.
+    workers: Vec<u32>,
+    pub configuration: Configuration,
+}
+
+/// What `nginx -T` has shown.
+pub(super) enum Configuration {
+    Read {
+        info: Box<NginxInfo>,
+        /// What starts nginx.
+        command: Vec<String>,
+        /// When the reading began.
+        at: SystemTime,
+    },
+    /// It still runs.
+    Reading,
+    /// It has failed for this reason.
+    Invalid(String),
+    /// The daemon cannot run it as nginx was started.
+    Hidden,
+}
+
+impl NginxState {
+    pub(super) fn pid(&self) -> Option<u32> {
+        self.master.as_ref().ok().map(|master| master.pid)
+    }
+
+    /// See [`running::SEVERAL_BEHIND_PORT`].
+    pub(super) fn is_unclear(&self) -> bool {
+        self.master.as_ref().is_err_and(|why| why == running::SEVERAL_BEHIND_PORT)
+    }
+
+    /// `None`: the configuration is not known.
+    pub(super) fn info(&self) -> Option<&NginxInfo> {
+        match &self.configuration {
+            Configuration::Read { info, .. } => Some(info),
+            Configuration::Reading | Configuration::Invalid(_) | Configuration::Hidden => None,
+        }
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        matches!(self.configuration, Configuration::Reading)
+    }
+}
+
+/// Reads nginx's processes and configuration. Reading other processes in `/proc` can hang, as `ps` does, so threads do it.
+pub(super) struct Inspector {
+    masters: BlockingWorker<u64, Result<Master, String>>,
+    /// When the master was last seen with the workers that are known, in [`processes::ticks`].
+    seen_at: u64,
+    /// The pause before the configuration is read again, if that has failed.
+    retry_after: Duration,
+    /// Finds the workers' process IDs.
+    workers: BlockingWorker<Source, Vec<u32>>,
+    reading: Option<Reading>,
+    /// Why the configuration could not be read, as last logged.
+    read_error: Option<String>,
+    pub part_failed: Arc<Notify>,
+}
+
+/// A run of `nginx -T`, and the processes for which it was begun.
+struct Reading {
+    master: u32,
+    workers: Vec<u32>,
+    /// The error says why the configuration is [hidden](Configuration::Hidden).
+    task: JoinSet<Result<Configuration, String>>,
+}
+
+impl Inspector {
+    pub(super) fn new(pid_file: Option<PathBuf>, vips: Arc<[IpAddr]>) -> Inspector {
+        let mut finder = Finder::default();
+        let find_master = move |seen_at, result: &UnboundedSender<_>| {
+            let _ = result.send(finder.find(pid_file.as_deref(), &vips, seen_at));
+        };
+        let find_workers = |master: Source, result: &UnboundedSender<_>| {
+            let _ = result.send(limit::worker_pids(&master));
+        };
+        Inspector {
+            masters: BlockingWorker::new("nginx title", find_master),
+            workers: BlockingWorker::new("nginx workers", find_workers),
+            seen_at: 0,
+            retry_after: SEARCH_INTERVAL,
+            reading: None,
+            read_error: None,
+            part_failed: Arc::default(),
+        }
+    }
+
+    /// Finds nginx and reads its configuration.
+    pub(super) async fn inspect(&mut self, nginx: &Nginx) -> NginxState {
+        let earlier = self.reading.take();
+        let master = self.masters.run(self.seen_at, PROC_TIMEOUT).await;
+        let master = master.unwrap_or_else(|error| Err(error.describe("reading nginx's process hangs")));
+        let Ok(found) = &master else {
+            return NginxState { master, workers: Vec::new(), configuration: Configuration::Hidden };
+        };
+
+        let workers = self.workers_of(found.pid).await;
+        let is_current =
+            |it: &Reading| it.master == found.pid && workers.iter().all(|pid| it.workers.contains(pid));
+        let mut reading = earlier.filter(is_current).unwrap_or_else(|| {
+            let mut task = JoinSet::new();
+            task.spawn(read_configuration(nginx.clone(), found.clone()));
+            Reading { master: found.pid, workers: workers.clone(), task }
+        });
+        let Ok(Some(result)) = timeout(READ_WAIT, reading.task.join_next()).await else {
+            self.reading = Some(reading);
+            return NginxState { master, workers, configuration: Configuration::Reading };
+        };
+
+        let result = result.unwrap_or_else(|error| Err(error.to_string()));
+        let error = match &result {
+            Ok(Configuration::Invalid(error)) | Err(error) => Some(error.clone()),
+            Ok(_) => None,
+        };
+        if let Some(error) = error.as_ref().filter(|error| self.read_error.as_ref() != Some(error)) {
+            tracing::info!(
+                "cannot read nginx's configuration: {error}; its processes and sockets are still checked"
+            );
+        }
+        self.retry_after =
+            if error.is_none() { SEARCH_INTERVAL } else { RETRY_INTERVAL.min(self.retry_after * 4) };
+        self.read_error = error;
+        NginxState { master, workers, configuration: result.unwrap_or(Configuration::Hidden) }
+    }
+
+    /// Waits until nginx must be inspected again: it has a new worker or none, a better one runs, or the last inspection has no result.
+    pub(super) async fn wait_for_change(&mut self, state: &NginxState) {
+        let Some(master) = state.pid() else { return tokio::time::sleep(SEARCH_INTERVAL).await };
+        let is_guess = state.master.as_ref().is_ok_and(|master| master.is_guess);
+        let started = Instant::now();
+        while !state.is_reading() && (state.info().is_some() || started.elapsed() < self.retry_after) {
+            let asked_at = processes::ticks();
+            let now = self.workers_of(master).await;
+            if now.iter().any(|pid| !state.workers.contains(pid)) {
+                return;
+            }
+            if !now.is_empty() {
+                self.seen_at = asked_at;
+            }
+            if (now.is_empty() || is_guess)
+                && !matches!(self.masters.run(self.seen_at, PROC_TIMEOUT).await, Ok(Ok(m)) if m.pid == master)
+            {
+                return;
+            }
+            let _ = timeout(WORKERS_INTERVAL, self.part_failed.notified()).await;
+        }
+    }
+
+    /// Returns the workers' process IDs. Without an answer from `/proc`, there are none.
+    async fn workers_of(&mut self, master: u32) -> Vec<u32> {
+        self.workers.run(Source::Pid(master), PROC_TIMEOUT).await.unwrap_or_default()
+    }
+}
+
+/// # Errors
+/// Says why the configuration is [hidden](Configuration::Hidden).
+async fn read_configuration(nginx: Nginx, master: Master) -> Result<Configuration, String> {
+    let command = nginx.command.or(master.command);
+    let command = command.ok_or("nginx runs in a container, or its program or user is not trusted")?;
+    let at = SystemTime::now();
+    let info = match conf::find(&command, READ_TIMEOUT).await {
+        Ok(info) => Box::new(info),
+        // Another user may only lack the right to read a key.
+        Err(error) if !rustix::process::geteuid().is_root() || master.place >= Place::Container => {
+            return Err(error);
+        }
+        Err(error) => return Ok(Configuration::Invalid(error)),
+    };
+
+    // An nginx with mounts of its own may see other files than the daemon.
+    if nginx.pid_file.is_none() && master.place < Place::Container {
+        let pid_file = info.pid_file.clone();
+        let named = timeout(PROC_TIMEOUT, spawn_blocking(move || Source::File(pid_file).pid())).await;
+        if !matches!(named, Ok(Ok(Some(pid))) if pid == master.pid) {
+            return Err(format!(
+                "its pid file {} does not name process {}",
+                info.pid_file.display(),
+                master.pid
+            ));
+        }
+    }
+    Ok(Configuration::Read { info, command, at })
+}
+
+/// Why the files of the running nginx fail their test. `None`: they pass, or cannot be tested.
+pub(crate) async fn error_in_files(nginx: &Nginx, vips: Arc<[IpAddr]>) -> Option<String> {
+    let mut inspector = Inspector::new(nginx.pid_file.clone(), vips);
+    loop {
+        match inspector.inspect(nginx).await.configuration {
+            Configuration::Reading => {}
+            Configuration::Invalid(error) => return Some(error),
+            Configuration::Read { .. } | Configuration::Hidden => return None,
+        }
+    }
+}

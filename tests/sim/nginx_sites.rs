@@ -1,0 +1,366 @@
+//! The VIP goes to a host that serves the same (L1 to L6).
+
+use super::clusters::one_vip;
+use super::sites::{PRIVATE, Site};
+use super::verdicts::status;
+use haclusterd_engine::{Config, Listing};
+use haclusterd_proto::Level;
+use haclusterd_proto::control::NodeCommand;
+use haclusterd_proto::sites::{MemberSites, SiteState, Survey, Tls};
+use haclusterd_sim::world::{MS, Plan, SECOND};
+
+const STANDBY: NodeCommand = NodeCommand::Standby { on: true, force: false };
+const UNSTANDBY: NodeCommand = NodeCommand::Standby { on: false, force: false };
+const VALID: Tls = Tls::Certificate { ends: 9000, due: 8000, has_name: true };
+const EXPIRED: Tls = Tls::Certificate { ends: 10, due: 5, has_name: true };
+const OTHER_NAME: Tls = Tls::Certificate { ends: 9000, due: 8000, has_name: false };
+const WWW: (&str, Tls) = ("www", VALID);
+const SHOP: (&str, Tls) = ("shop", VALID);
+/// The digests of successive configurations.
+const OLD: u64 = 1;
+const NEW: u64 = 2;
+
+fn by_number(at: usize, config: &mut Config) {
+    equal(at, config);
+    config.record.base_priority = 150 - 10 * at as u8;
+}
+
+fn equal(_: usize, config: &mut Config) {
+    config.record.base_priority = 100;
+    config.vips.iter_mut().for_each(|vip| vip.ports.has_nginx = true);
+}
+
+/// These sites on port 443.
+fn survey(sites: &[(&str, Tls)]) -> Survey {
+    let names = sites.iter().map(|(name, tls)| ((*name).to_owned(), *tls)).collect();
+    let expired_until = sites.iter().any(|(_, tls)| *tls == EXPIRED).then_some(10);
+    Survey { sites: [("0.0.0.0:443".parse().unwrap(), names)].into(), expired_until }
+}
+
+/// Hosts with equal files and both sites. n0 owns the VIP.
+fn cluster(plan: Plan, adjust: fn(usize, &mut Config)) -> Site {
+    let hosts = plan.nodes;
+    let mut site = Site::start(plan, None, PRIVATE, |world| {
+        world.adjust = adjust;
+        (0..hosts).for_each(|at| world.load_nginx(at, survey(&[WWW, SHOP]), OLD));
+    });
+    site.world.run_until(12 * SECOND);
+    site.move_to(0, false).unwrap();
+    site.world.run_until(14 * SECOND);
+    site.command(0, &NodeCommand::Move { vip: "vip1000".into(), to: None, for_s: None }).unwrap();
+    site.run(12 * SECOND);
+    assert_eq!(site.owners(), [0]);
+    site
+}
+
+fn reload(site: &mut Site, at: usize, sites: &[(&str, Tls)], digest: u64) {
+    site.world.load_nginx(at, survey(sites), digest);
+    site.run(2 * SECOND);
+}
+
+/// Its check passes again before its survey has ended.
+fn restart(site: &mut Site, at: usize, sites: &[(&str, Tls)], digest: u64) {
+    site.world.set_health(at, false);
+    site.world.load_nginx(at, survey(sites), digest);
+    site.run(300 * MS);
+    site.world.set_health(at, true);
+    site.run(2 * SECOND);
+}
+
+/// The codes and subjects of all problems, whatever their delays are.
+fn problems(site: &Site, at: usize) -> Vec<String> {
+    let problems = status(&site.world, at).summary().problems.clone();
+    problems.iter().map(|it| format!("{} {}", it.code, it.subject.as_deref().unwrap_or_default())).collect()
+}
+
+fn sites_of(site: &Site, at: usize, node: usize) -> MemberSites {
+    status(&site.world, at).members.remove(node).sites.unwrap()
+}
+
+/// L5, L6
+#[test]
+fn preferred_host_that_was_off_during_a_change_gets_the_vip_once_it_has_caught_up() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    site.world.power_off(0);
+    for at in [1, 2] {
+        reload(&mut site, at, &[WWW, SHOP], NEW);
+    }
+
+    site.world.start(0);
+    site.stays_served_by(1, 20 * SECOND);
+    assert_eq!(problems(&site, 2), ["node_behind n0"]);
+    assert_eq!(sites_of(&site, 2, 0).behind, ["n1", "n2"]);
+
+    reload(&mut site, 0, &[WWW, SHOP], NEW);
+    site.until_served_by(0, 2 * SECOND);
+    assert_eq!(problems(&site, 2), [""; 0]);
+}
+
+/// Its last facts were good, but its files have changed while it was off.
+#[test]
+fn host_preempts_nobody_before_its_survey_has_ended() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    site.world.power_off(0);
+    site.until_served_by(1, SECOND);
+
+    site.world.set_listing(0, Listing::Pending);
+    site.world.start(0);
+    site.stays_served_by(1, 15 * SECOND);
+    site.world.set_listing(0, Listing::Failed);
+    site.until_served_by(0, 3 * SECOND);
+}
+
+/// L5
+#[test]
+fn host_that_is_behind_serves_if_no_other_can_and_after_a_move() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    reload(&mut site, 0, &[WWW, SHOP], NEW);
+    assert_eq!(problems(&site, 0), ["node_behind n1"]);
+
+    restart(&mut site, 0, &[WWW, SHOP], NEW);
+    site.until_served_by(0, 5 * SECOND);
+    site.move_to(1, false).unwrap();
+    site.run(20 * SECOND);
+    assert_eq!(site.owners(), [0, 1, 0, 1]);
+}
+
+/// L5
+#[test]
+fn owner_that_is_behind_keeps_the_vip() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    reload(&mut site, 1, &[WWW, SHOP], NEW);
+    site.stays_served_by(0, 20 * SECOND);
+}
+
+/// L5
+#[test]
+fn backup_that_is_behind_the_failed_owner_is_passed_over() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    for at in [0, 2] {
+        reload(&mut site, at, &[WWW, SHOP], NEW);
+    }
+    site.world.power_off(0);
+    site.run(15 * SECOND);
+    assert_eq!(site.owners(), [0, 2]);
+}
+
+/// L4
+#[test]
+fn hosts_that_were_never_equal_are_never_behind_but_their_sites_are_compared() {
+    let mut site = Site::start(one_vip(1, 2), None, PRIVATE, |world| {
+        world.adjust = by_number;
+        (0..2).for_each(|at| world.load_nginx(at, survey(&[WWW]), 10 + at as u64));
+    });
+    site.run(13 * SECOND);
+    reload(&mut site, 0, &[WWW], NEW);
+    assert_eq!(problems(&site, 0), [""; 0]);
+
+    reload(&mut site, 0, &[WWW, SHOP], 3);
+    assert_eq!(problems(&site, 0), ["sites_lacking n1"]);
+}
+
+/// L4
+#[test]
+fn after_a_rollback_only_the_host_that_has_loaded_its_files_earlier_is_behind() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    for (at, digest) in [(0, NEW), (1, NEW), (1, OLD)] {
+        reload(&mut site, at, &[WWW, SHOP], digest);
+    }
+    assert_eq!(problems(&site, 1), ["node_behind n0"]);
+}
+
+/// L4
+#[test]
+fn edit_that_nginx_has_not_loaded_puts_no_host_behind() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    // The same workers as at the start.
+    let found = Listing::Found { survey: survey(&[WWW, SHOP]).into(), digest: NEW, workers: 1, at: 99 };
+    site.world.kill(1);
+    site.world.set_listing(1, found);
+    site.world.start(1);
+    site.run(15 * SECOND);
+    assert_eq!(problems(&site, 0), [""; 0]);
+}
+
+/// L6
+#[test]
+fn clear_failures_and_standby_end_the_comparison() {
+    for (at, command) in [(0, NodeCommand::ClearFailures), (1, STANDBY)] {
+        let mut site = cluster(one_vip(1, 3), by_number);
+        for at in [0, 2] {
+            reload(&mut site, at, &[WWW, SHOP], NEW + at as u64);
+        }
+        site.command(2, &NodeCommand::ClearFailures).unwrap();
+        site.run(SECOND);
+        assert_eq!(sites_of(&site, 2, 1).behind, ["n0"]);
+
+        site.command(at, &command).unwrap();
+        site.run(SECOND);
+        assert_eq!(problems(&site, 2), [""; 0]);
+    }
+}
+
+/// L2, L3
+#[test]
+fn backup_that_lacks_a_site_is_named_passed_over_and_needs_force() {
+    for (shop, state) in [
+        (None, SiteState::Missing),
+        (Some(OTHER_NAME), SiteState::WrongCertificate),
+        (Some(Tls::Refused), SiteState::Refused),
+        (Some(EXPIRED), SiteState::Expired),
+    ] {
+        let mut site = cluster(one_vip(1, 3), by_number);
+        let sites = Vec::from_iter([WWW].into_iter().chain(shop.map(|tls| ("shop", tls))));
+        reload(&mut site, 1, &sites, OLD);
+
+        assert_eq!(sites_of(&site, 2, 1).first_lack.as_deref(), Some("shop:443"));
+        let overview = site.world.engine(2).sites();
+        let first = &overview.table().sites[0];
+        assert_eq!((&*first.site, first.hosts["n1"].state), ("shop:443", state));
+        assert!(site.move_to(1, false).unwrap_err().contains("its nginx does not serve shop:443"));
+
+        site.world.power_off(0);
+        site.until_served_by(2, SECOND);
+        assert!(site.command(2, &STANDBY).unwrap_err().contains("shop:443"));
+        site.move_to(1, true).unwrap();
+        site.run(20 * SECOND);
+        assert_eq!(site.owners(), [0, 2, 1]);
+    }
+}
+
+#[test]
+fn name_that_no_certificate_covers_and_site_of_a_backup_are_no_lacks() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    reload(&mut site, 0, &[("www", OTHER_NAME)], OLD);
+    reload(&mut site, 1, &[("www", OTHER_NAME), SHOP], OLD);
+    site.stays_served_by(0, 10 * SECOND);
+    assert_eq!(problems(&site, 0), [""; 0]);
+}
+
+/// L1, L2
+#[test]
+fn vip_returns_with_nginx_from_a_host_that_lacks_a_site() {
+    for sites in [&[WWW][..], &[WWW, ("shop", EXPIRED)]] {
+        let mut site = cluster(Plan { preempt: false, ..one_vip(1, 2) }, equal);
+        reload(&mut site, 1, sites, OLD);
+        restart(&mut site, 0, &[WWW, SHOP], OLD);
+        site.run(20 * SECOND);
+        assert_eq!(site.owners(), [0, 1, 0]);
+    }
+}
+
+/// L1
+#[test]
+fn owner_needs_a_site_that_it_has_lacked_until_no_member_has_it_also_after_a_restart() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    for at in [1, 2] {
+        reload(&mut site, at, &[WWW], OLD);
+    }
+    site.world.power_off(0);
+    site.until_served_by(1, SECOND);
+    site.world.request_restart(1);
+    site.world.run_until(site.world.now + 50 * MS);
+    site.world.start(1);
+    site.run(5 * SECOND);
+    assert!(problems(&site, 2).contains(&"owner_lacks_sites n1".into()), "{:?}", problems(&site, 2));
+
+    site.world.load_nginx(0, survey(&[WWW]), OLD);
+    site.world.start(0);
+    site.until_served_by(0, 10 * SECOND);
+    site.run(SECOND);
+    assert_eq!(problems(&site, 2), [""; 0]);
+}
+
+/// L2
+#[test]
+fn vip_leaves_an_expired_certificate_unless_all_hosts_have_it() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    reload(&mut site, 0, &[WWW, ("shop", EXPIRED)], OLD);
+    reload(&mut site, 1, &[WWW, ("shop", EXPIRED)], OLD);
+    site.stays_served_by(0, 20 * SECOND);
+
+    // The backup's clock is late.
+    site.world.load_nginx(1, Survey { expired_until: None, ..survey(&[WWW, ("shop", EXPIRED)]) }, OLD);
+    site.stays_served_by(0, 20 * SECOND);
+
+    reload(&mut site, 1, &[WWW, SHOP], OLD);
+    site.until_served_by(1, 6 * SECOND);
+}
+
+#[test]
+fn sites_do_not_count_beside_a_container_or_the_last_release() {
+    for is_container in [true, false] {
+        let mut site = cluster(one_vip(1, 3), by_number);
+        if is_container {
+            site.world.set_listing(2, Listing::Impossible);
+        } else {
+            for at in [0, 1] {
+                site.world.feed(at, haclusterd_engine::Input::Level(site.world.id(2), Level::OLDEST));
+            }
+        }
+        reload(&mut site, 0, &[WWW, SHOP, ("new", VALID)], NEW);
+        assert_eq!(sites_of(&site, 0, 1), MemberSites { first_expiry: Some(9000), ..MemberSites::default() });
+    }
+}
+
+#[test]
+fn sites_on_other_addresses_and_unwritten_ports_do_not_count() {
+    for (socket, is_written, counts) in [
+        ("10.0.0.100:8443", false, true),
+        ("0.0.0.0:8443", false, true),
+        ("0.0.0.0:8443", true, false),
+        ("10.0.0.101:8443", false, false),
+        ("[::]:8443", false, false),
+    ] {
+        let written = |at, config: &mut Config| {
+            by_number(at, config);
+            config.vips[0].ports.candidates = [80].into();
+            config.vips[0].ports.are_written = true;
+        };
+        let mut site = cluster(one_vip(1, 2), if is_written { written } else { by_number });
+        let mut more = survey(&[WWW, SHOP]);
+        more.sites.insert(socket.parse().unwrap(), [(String::new(), Tls::None)].into());
+        site.world.load_nginx(0, more, OLD);
+        site.run(2 * SECOND);
+        assert_eq!(sites_of(&site, 0, 1).first_lack.as_deref(), counts.then_some("*:8443"), "{socket}");
+    }
+}
+
+/// A site is added, removed or renamed on one host after the other. No problem lasts for long enough to be shown.
+#[test]
+fn rolling_changes_in_any_order_only_move_the_vip_from_a_host_that_stops() {
+    let changes: [&[(&str, Tls)]; 3] = [&[WWW, SHOP, ("new", VALID)], &[WWW], &[WWW, ("store", VALID)]];
+    for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        for (sites, way) in
+            changes.into_iter().flat_map(|sites| ["reload", "restart", "standby"].map(|way| (sites, way)))
+        {
+            let mut site = cluster(one_vip(1, 3), by_number);
+            for at in order {
+                match way {
+                    "reload" => reload(&mut site, at, sites, NEW),
+                    "restart" => restart(&mut site, at, sites, NEW),
+                    _ => {
+                        site.command(at, &STANDBY).unwrap_or_else(|why| panic!("{order:?} {sites:?}: {why}"));
+                        site.run(SECOND);
+                        restart(&mut site, at, sites, NEW);
+                        site.command(at, &UNSTANDBY).unwrap();
+                    }
+                }
+                site.run(6 * SECOND);
+                let urgent = problems(&site, 0).into_iter().filter(|it| it.starts_with("owner_lacks_sites"));
+                assert_eq!(urgent.count(), 0, "{order:?} {way} {sites:?}");
+            }
+
+            site.run(5 * SECOND);
+            // The VIP stays with a site that is being removed, so the restart of each host can move it.
+            let moves = match way {
+                "reload" => 0..=0,
+                _ if sites.contains(&SHOP) => 2..=2,
+                _ => 2..=3,
+            };
+            assert!(moves.contains(&(site.owners().len() - 1)), "{order:?} {way} {sites:?}");
+            assert_eq!(site.answered_by(), Some(0));
+            assert_eq!(problems(&site, 0), [""; 0]);
+        }
+    }
+}
