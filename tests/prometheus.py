@@ -25,6 +25,9 @@ METRICS = [
     ("member_alive", MEMBER, "1x20", "0x20", "MemberDown"),
     ("member_healthy", MEMBER, "1x20", "0x20", "Unhealthy"),
     ("member_config_differs", MEMBER, "0x20", "1x20", "ConfigDiffers"),
+    ("member_sites_lacking", MEMBER, "0x20", "2x20", "SitesLacking"),
+    ("member_behind", MEMBER, "0x20", "1x20", "Behind"),
+    ("member_certificate_expiry_seconds", MEMBER, "100900x20", "1900x20", "CertificateExpires"),
     ("voters_in_contact", "", "3x20", "2x20", "QuorumAtRisk"),
     ("core_late_seconds", 'quantile="0.999"', "0x20", "1x20", "Late"),
     ("fence", "", "1x20", "0x20", "NoFence"),
@@ -42,7 +45,7 @@ ALERTS_OF_NODES = {"Flapping", "QuorumAtRisk", "Late", "NoFence", "Down"}
 # By panel ID: the sum of its series in a healthy cluster, and with all faults.
 PANELS = {1: (0, 1), 2: (3, 4), 3: (3, 2), 4: (0, 1), 5: (1, 2), 6: (100, 200), 7: (0, 15), 8: (0, 2), 9: (2, 4), 11: (0, 4)}
 STATUS_PANEL, UNSERVED_PANEL = 12, 13
-PANELS |= {STATUS_PANEL: (0, 1), UNSERVED_PANEL: (0, 1)}
+PANELS |= {STATUS_PANEL: (0, 1), UNSERVED_PANEL: (0, 1), 14: (0, 2), 15: (0, 1), 16: (100000, 1000)}
 # Labels of most metrics, and of build_info: as served, with a target label `cluster`, and also with `honor_labels`.
 SCRAPES = [("", 'cluster="{}"'), ('cluster="eu",', 'cluster="eu",exported_cluster="{}"'), ('cluster="eu",', 'cluster="{}"')]
 # By situation of real daemons: the cluster's health, and the number of VIPs that are not served.

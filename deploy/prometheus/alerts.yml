@@ -92,6 +92,27 @@ groups:
         annotations:
           summary: "{{ $labels.member }} has different VIPs or timers than other nodes"
           description: "Run `haclusterd status`. Its warning says what to do."
+      - alert: HaclusterdSitesLacking
+        expr: max by (cluster, cluster_id, member) (haclusterd_member_sites_lacking * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.member }} would not serve all sites"
+          description: "Run `haclusterd sites`. Copy the missing files to that host, and reload its nginx."
+      - alert: HaclusterdBehind
+        expr: max by (cluster, cluster_id, member) (haclusterd_member_behind * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) == 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.member }} has an old configuration of nginx"
+          description: "Run `haclusterd sites`. Copy the files from the host that is ahead, and reload nginx."
+      - alert: HaclusterdCertificateExpires
+        expr: min by (cluster, cluster_id, member) (haclusterd_member_certificate_expiry_seconds * on (job, instance) group_left (cluster_id) instance:haclusterd_cluster:info) - time() < 86400
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "A certificate on {{ $labels.member }} has less than a day left"
+          description: "Run `haclusterd sites`. Renew it, and reload nginx. Add an abandoned site to host_sites."
       - alert: HaclusterdNoFence
         expr: haclusterd_fence == 0
         for: 1m

@@ -30,7 +30,7 @@ wait_for all_are_ok
 
 echo 'server { listen 8080; }' >lb1/etc/nginx/conf.d/port.conf
 at lb1 systemctl reload nginx
-wait_for all_say 'does not listen on'
+within 150 all_say 'would not serve'
 record missing-port
 for host in lb2 lb3; do
     cp lb1/etc/nginx/conf.d/port.conf "$host/etc/nginx/conf.d"
