@@ -144,7 +144,13 @@ fn logs(lab: &Lab) -> Vec<String> {
 
 fn run_recipe(site: &Site) {
     let name = site.name;
-    let mut lab = Lab::form_with(THREE, VIP, |node| site.install(node));
+    let mut lab = Lab::form_with(THREE, VIP, |node| {
+        site.install(node);
+        if site.block.contains("old.test") {
+            node.config_changes
+                .push(("kind = \"nginx\"", "kind = \"nginx\"\nhost_sites = \"old.test\"".into()));
+        }
+    });
     let application = Application::start(lab.net);
     lab.until_ok(1..=3);
     let before = logs(&lab);
