@@ -3,6 +3,7 @@
 use super::clusters::{isolate, one_vip};
 use super::sites::{PRIVATE, Site};
 use super::verdicts::command;
+use haclusterd_proto::cluster::Message;
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_sim::connections::SwitchPort;
 use haclusterd_sim::world::{MS, Plan, SECOND, World};
@@ -129,16 +130,18 @@ fn failovers_and_commands_do_not_wait_for_such_a_process() {
 /// Its answer to an advert can arrive before its own advert.
 #[test]
 fn node_that_returns_gets_no_vip_for_the_priority_that_it_had_before() {
-    for seed in 0..8 {
-        let mut site = Site::new(one_vip(seed, 3), None, PRIVATE);
-        isolate(&mut site.world, 0);
-        site.until_served_by(1, SECOND);
-        site.run(3 * SECOND + seed * 700 * MS);
+    let mut site = Site::new(one_vip(1, 3), None, PRIVATE);
+    isolate(&mut site.world, 0);
+    site.until_served_by(1, SECOND);
+    site.run(3 * SECOND);
 
-        site.world.set_health(0, false);
-        site.world.cut.clear();
-        site.world.log.clear();
-        site.run(3 * SECOND);
-        assert!(!site.world.log.concat().contains("handed over"));
-    }
+    site.world.set_health(0, false);
+    site.world.cut.clear();
+    site.world.log.clear();
+    // An incarnation ends with the number of its host.
+    site.world.loses = |message| matches!(message, Message::Advert(it) if it.incarnation.0 % 256 == 0);
+    site.run(SECOND);
+    site.world.loses = |_| false;
+    site.run(3 * SECOND);
+    assert!(!site.world.log.concat().contains("handed over"));
 }

@@ -271,6 +271,19 @@ fn owner_needs_a_site_that_it_has_lacked_until_no_member_has_it_also_after_a_res
     assert_eq!(problems(&site, 2), [""; 0]);
 }
 
+/// L1
+#[test]
+fn site_that_only_a_host_in_standby_has_is_not_needed_until_it_returns() {
+    let mut site = cluster(one_vip(1, 2), equal);
+    reload(&mut site, 1, &[WWW], NEW);
+    site.command(0, &STANDBY).unwrap();
+    site.run(2 * SECOND);
+    assert_eq!((site.owners(), sites_of(&site, 0, 1).lacking), (&[0, 1][..], 0));
+
+    site.command(0, &UNSTANDBY).unwrap();
+    site.until_served_by(0, 7 * SECOND);
+}
+
 /// L2
 #[test]
 fn vip_leaves_an_expired_certificate_unless_all_hosts_have_it() {
