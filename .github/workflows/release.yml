@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     container:
       # The binaries need the version of glibc with which they are built. The tests create namespaces.
-      image: rust:1.95.0-bookworm@sha256:6258907abe69656e41cd992e0b705cdcfabcbbe3db374f92ed2d47121282d4a1
+      image: rust:1.100.1-bookworm
       options: --privileged --cgroupns=host --init
     steps:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2

@@ -1,4 +1,4 @@
-# Runs one command for test.yml or weekly.yml, with the oldest Rust that haclusterd supports.
+# Runs one command for test.yml or weekly.yml, with the Rust that Cargo.toml requires.
 name: Stage
 on:
   workflow_call:
@@ -24,7 +24,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ inputs.minutes }}
     container:
-      image: rust:1.88.0-bookworm@sha256:af306cfa71d987911a781c37b59d7d67d934f49684058f96cf72079c3626bfe0
+      image: rust:1.100.1-bookworm
       # The tests create namespaces, and wait until orphaned processes are gone. Virtual machines take their memory from /dev/shm.
       options: --privileged --cgroupns=host --init --shm-size=4g
     steps:

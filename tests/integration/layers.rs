@@ -301,7 +301,6 @@ fn some_crates_are_used_in_one_place_only() {
     let places = [
         ("bincode::", &["proto/src/codec.rs"][..]),
         ("rtnetlink::", &["src/io/sys/netlink"]),
-        ("netlink_sys::", &["src/io/fence/socket.rs", "src/io/sys/netlink/blocking.rs"]),
         ("Layout::Ip", &["src/io/fence/layout/"]),
         ("Layout::Netdev", &["src/io/fence/layout/"]),
         ("chitchat::", &["src/io/cluster/gossip"]),

@@ -192,7 +192,7 @@ fn gap(ms: u64) -> String {
 
 fn local_time(unix_ms: u64, zone: &TimeZone) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.unwrap_or(Timestamp::MAX).to_zoned(zone.clone()).strftime("%F %T %Z").to_string()
+    time.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone()).strftime("%F %T %Z").to_string()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Reads a point in time as people type it, such as `yesterday`, `22:30`, `2 hours ago` or `2026-12-25 03:00`.
 
 use jiff::civil::{Date, DateTime, Time};
-use jiff::{Timestamp, ToSpan, Zoned};
+use jiff::{Timestamp, ToSpan, ZonedDateTime};
 
 /// Maximum length of the text in bytes.
 const MAX_TEXT: usize = 100;
@@ -11,14 +11,14 @@ const EVENING: Time = Time::constant(18, 0, 0, 0);
 
 /// A value parser for clap. Returns milliseconds since 1970.
 pub(in crate::cli) fn parse(text: &str) -> Result<u64, String> {
-    let time = (text.len() <= MAX_TEXT).then(|| parse_at(text, &Zoned::now())).flatten();
+    let time = (text.len() <= MAX_TEXT).then(|| parse_at(text, &ZonedDateTime::now())).flatten();
     let examples = "expected a time such as 12h, \"2 days ago\", yesterday, \"last night\", 22:30, \"friday 9pm\" or \
                     \"2026-12-25 03:00\"";
     time.map(|time| u64::try_from(time.as_millisecond()).unwrap_or(0)).ok_or_else(|| examples.into())
 }
 
 /// A day alone stands for its beginning. A time or weekday alone stands for the last one that has passed.
-fn parse_at(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn parse_at(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
     if let Ok(time) = text.parse::<Timestamp>() {
         return Some(time);
@@ -28,8 +28,10 @@ fn parse_at(text: &str, now: &Zoned) -> Option<Timestamp> {
         return Some(time);
     }
     if let Some((time, zone)) = text.rsplit_once(' ')
-        && let Some(time) =
-            time.parse::<DateTime>().ok().and_then(|time| time.to_zoned(now.time_zone().clone()).ok())
+        && let Some(time) = time
+            .parse::<DateTime>()
+            .ok()
+            .and_then(|time| time.to_zoned_datetime(now.time_zone().clone()).ok())
         && time.strftime("%Z").to_string() == zone
     {
         return Some(time.timestamp());
@@ -46,7 +48,7 @@ fn parse_at(text: &str, now: &Zoned) -> Option<Timestamp> {
         "last night" => now.date().yesterday().ok()?.to_datetime(EVENING),
         _ => day_and_time(&text, now)?,
     };
-    local.to_zoned(now.time_zone().clone()).ok().map(|time| time.timestamp())
+    local.to_zoned_datetime(now.time_zone().clone()).ok().map(|time| time.timestamp())
 }
 
 /// Turns `last week` or `an hour` into a span with a number.
@@ -59,7 +61,7 @@ fn one_unit(text: &str) -> String {
         .unwrap_or(text.into())
 }
 
-fn day_and_time(text: &str, now: &Zoned) -> Option<DateTime> {
+fn day_and_time(text: &str, now: &ZonedDateTime) -> Option<DateTime> {
     if let Ok(time) = text.parse::<DateTime>() {
         return Some(time);
     }
@@ -115,7 +117,7 @@ mod tests {
     fn times_are_read_in_the_local_zone() {
         // A Sunday, on which the clocks were put back at 3:00.
         let zone = TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
-        let now = "2026-10-25T08:00:00Z".parse::<Timestamp>().unwrap().to_zoned(zone);
+        let now = "2026-10-25T08:00:00Z".parse::<Timestamp>().unwrap().to_zoned_datetime(zone);
         for (text, utc) in [
             ("12h", "10-24T20:00"),
             (" 2 hours  ago", "10-25T06:00"),

@@ -261,7 +261,7 @@ pub(crate) fn mail_server(text: &str) -> Result<(String, u16), Fault> {
 fn split_port(text: &str) -> Option<(&str, u16)> {
     let (host, port) = text.rsplit_once(':')?;
     let is_complete = !host.contains(':') || host.ends_with(']');
-    Some((host, port.parse().ok().filter(|port| *port > 0)?)).filter(|_| is_complete)
+    is_complete.then_some((host, port.parse().ok().filter(|port| *port > 0)?))
 }
 
 /// An IPv6 address without its brackets. Other texts are not changed.

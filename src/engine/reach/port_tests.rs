@@ -78,9 +78,9 @@ impl Engine {
     /// T7: whether the round connects to the target at this position. A witness's first target is also that of a member.
     fn is_in_turn(&self, position: usize, round: Round) -> bool {
         match round {
-            Round::ToNone => false,
-            Round::ToFirst => position == 0 && !self.election.is_witness(self.me()),
-            Round::ToAll => true,
+            Round::NoTarget => false,
+            Round::FirstTarget => position == 0 && !self.election.is_witness(self.me()),
+            Round::AllTargets => true,
         }
     }
 

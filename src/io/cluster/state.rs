@@ -459,7 +459,8 @@ pub(crate) fn store_term(dir: &Path, term: StoredTerm) -> Result<(), StateError>
 
 /// Locks the directory for a write that the daemon has begun earlier. `None`: the node has left its cluster since then.
 fn lock_unless_retired(dir: &Path) -> Result<Option<StateDir>, StateError> {
-    Ok(Some(StateDir::lock(dir)?).filter(|_| exists(dir, IDENTITY)))
+    let state = StateDir::lock(dir)?;
+    Ok(exists(dir, IDENTITY).then_some(state))
 }
 
 fn read_lease(dir: &Path) -> Result<Duration, StateError> {

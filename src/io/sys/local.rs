@@ -213,6 +213,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::print_stdout, reason = "tests/run.sh reports that line")]
     fn listener_counts_for_the_families_that_it_accepts_unless_it_refuses() {
         use socket2::{Domain, Socket, Type};
 

@@ -1,5 +1,5 @@
 //! The kernel's addresses, interfaces, neighbors, routes and rules. Only this module and its submodules use the crate
-//! rtnetlink, because its API changes every few months.
+//! rtnetlink.
 //!
 //! The daemon's addresses differ from others in two ways:
 //! - They are marked with [`IFA_PROTO`], so that the daemon never changes an address that somebody else has added. Before
@@ -15,6 +15,7 @@ pub(in crate::io) mod attributes;
 mod batches;
 pub(in crate::io) mod blocking;
 pub(crate) mod lifetimes;
+mod lists;
 pub mod local_route;
 pub mod macvlan;
 mod monitor;
@@ -27,12 +28,11 @@ pub(crate) mod vrf;
 
 use crate::io::locked;
 use blocking::{BlockingSocket, NETLINK_ROUTE};
-use futures::{StreamExt, TryStream, TryStreamExt};
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{
-    AddressAttribute, AddressFlags, AddressMessage, AddressProtocol, AddressScope, CacheInfo,
+    AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage, AddressProtocol, AddressScope,
 };
 use rustix::io::Errno;
 use std::collections::{BTreeMap, BTreeSet};
@@ -504,7 +504,7 @@ fn looks_like_ours(message: &AddressMessage) -> bool {
             _ => {}
         }
     }
-    if flags.contains(AddressFlags::Nodad | AddressFlags::Noprefixroute)
+    if flags.contains(AddressFlags::NoDad | AddressFlags::NoPrefixRoute)
         && message.attributes.contains(&SUBNET_MARK)
     {
         return true;
@@ -512,9 +512,9 @@ fn looks_like_ours(message: &AddressMessage) -> bool {
     let Some(lifetime) = lifetime.filter(|times| times.ifa_valid <= MAX_LIFETIME) else { return false };
     let is_typical = match message.header.family {
         AddressFamily::Inet => lifetime.ifa_preferred == 0,
-        _ => message.header.prefix_len == 128 && flags.contains(AddressFlags::Nodad),
+        _ => message.header.prefix_len == 128 && flags.contains(AddressFlags::NoDad),
     };
-    is_typical && (has_metric || flags.contains(AddressFlags::Noprefixroute))
+    is_typical && (has_metric || flags.contains(AddressFlags::NoPrefixRoute))
 }
 
 fn connect() -> Result<rtnetlink::Handle, KernelError> {
@@ -525,21 +525,7 @@ fn connect() -> Result<rtnetlink::Handle, KernelError> {
 }
 
 async fn list(handle: &rtnetlink::Handle) -> Result<Vec<HostAddress>, KernelError> {
-    let messages = list_all("addresses", handle.address().get().execute()).await?;
-    Ok(messages.iter().filter_map(HostAddress::of).collect())
-}
-
-/// Reads a list from the kernel. `what`: what it contains, for the error.
-async fn list_all<T>(
-    what: &'static str,
-    list: impl TryStream<Ok = T, Error = rtnetlink::Error>,
-) -> Result<Vec<T>, KernelError> {
-    let (mut list, mut all) = (pin!(list.into_stream()), Vec::new());
-    // A list of thousands takes longer than a single answer may.
-    while let Some(entry) = answer(list.next()).await? {
-        all.push(entry.map_err(|why| KernelError::NoList { what, why: why.to_string() })?);
-    }
-    Ok(all)
+    Ok(lists::addresses(handle).await?.iter().filter_map(HostAddress::of).collect())
 }
 
 fn message(ifindex: u32, net: IpNet) -> AddressMessage {
@@ -557,7 +543,7 @@ fn new_address_message(address: &Address) -> AddressMessage {
     let mut message = message(address.ifindex, address.net);
     // FRR 10 does not export an address that has this flag.
     let mut flags =
-        if address.metric.is_some() { AddressFlags::empty() } else { AddressFlags::Noprefixroute };
+        if address.metric.is_some() { AddressFlags::empty() } else { AddressFlags::NoPrefixRoute };
     message.attributes.extend(address.metric.map(AddressAttribute::RoutePriority));
     match address.net.addr() {
         // The kernel never chooses an address with this scope as a source. But it lists it before all others, and some
@@ -566,12 +552,12 @@ fn new_address_message(address: &Address) -> AddressMessage {
         IpAddr::V4(_) => {}
         // Without this flag, the address could not be used for a second, while the kernel looks for duplicates. The
         // daemon has done that already.
-        IpAddr::V6(_) => flags |= AddressFlags::Nodad,
+        IpAddr::V6(_) => flags |= AddressFlags::NoDad,
     }
     if address.net.addr().is_ipv6() && address.net.prefix_len() < 128 {
         message.attributes.push(SUBNET_MARK);
     }
-    let mut lifetime = CacheInfo::default();
+    let mut lifetime = AddressCacheInfo::default();
     lifetime.ifa_valid = address.valid_for;
     // Deprecated from the start: incoming connections work, but IPv6 does not choose it for outgoing ones.
     lifetime.ifa_preferred = if address.only && address.net.addr().is_ipv6() { address.valid_for } else { 0 };
@@ -601,7 +587,7 @@ async fn answer<T>(request: impl Future<Output = T>) -> Result<T, KernelError> {
 
 fn errno(error: &rtnetlink::Error) -> Errno {
     match error {
-        rtnetlink::Error::NetlinkError(answer) => Errno::from_raw_os_error(answer.raw_code().abs()),
+        rtnetlink::Error::NetlinkError(answer) => Errno::from_raw_os_error(answer.code.abs()),
         _ => Errno::IO,
     }
 }

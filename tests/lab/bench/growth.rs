@@ -109,9 +109,9 @@ fn plot(all: &[Figures], file: &Path) -> Result<(), Box<dyn std::error::Error>> 
     root.fill(&WHITE)?;
     let (left, right) = root.split_horizontally(SIZE.0 / 2);
     // Each chart varies either the VIPs or the nodes, and uses the most common value for the other.
-    let owner_by_vips = |of: &Figures| Some(of.owner).filter(|_| of.nodes == 3);
-    let voter_by_vips = |of: &Figures| Some(of.another).filter(|_| of.nodes == 3);
-    let owner_by_nodes = |of: &Figures| Some(of.owner).filter(|_| of.vips == 1);
+    let owner_by_vips = |of: &Figures| (of.nodes == 3).then_some(of.owner);
+    let voter_by_vips = |of: &Figures| (of.nodes == 3).then_some(of.another);
+    let owner_by_nodes = |of: &Figures| (of.vips == 1).then_some(of.owner);
     let member_by_nodes = |of: &Figures| of.last.filter(|_| of.vips == 1);
     let by_vips = [
         ("owner", BLUE, points(all, |of| of.vips, owner_by_vips)),

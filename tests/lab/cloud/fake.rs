@@ -228,7 +228,7 @@ impl Fake {
         };
         state.requests.push((request.clone(), response.status));
         record(state.cloud, request);
-        Some(response).filter(|_| !matches!(fault, Some(Fault::AnswerLost)))
+        (!matches!(fault, Some(Fault::AnswerLost))).then_some(response)
     }
 }
 

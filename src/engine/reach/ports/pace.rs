@@ -16,10 +16,10 @@ pub(crate) struct Pace {
 /// To which targets a round connects, besides those with a failure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Round {
-    ToNone,
+    NoTarget,
     /// Each node is the first target of one other node.
-    ToFirst,
-    ToAll,
+    FirstTarget,
+    AllTargets,
 }
 
 impl Pace {
@@ -30,10 +30,10 @@ impl Pace {
 
     pub(crate) fn begin_round(&mut self, now: Instant) -> Round {
         if !self.is_urgent && now < self.regular_at {
-            return Round::ToNone;
+            return Round::NoTarget;
         }
 
         self.regular_at = now + CONNECT_INTERVAL;
-        if std::mem::take(&mut self.is_urgent) { Round::ToAll } else { Round::ToFirst }
+        if std::mem::take(&mut self.is_urgent) { Round::AllTargets } else { Round::FirstTarget }
     }
 }

@@ -9,7 +9,7 @@ use super::{
     Address, HostAddress, KernelError, MAX_CONCURRENT_REQUESTS, message, new_address_message, refusal,
 };
 use ipnet::IpNet;
-use netlink_packet_core::{Emitable, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, Parseable};
+use rtnetlink::packet_core::{Emitable, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, Parseable};
 use rtnetlink::packet_route::address::AddressMessage;
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -108,11 +108,9 @@ fn request(
 ) -> Result<Vec<Result<(), Errno>>, Errno> {
     let mut requests = Requests::default();
     for (flags, message) in messages {
-        requests.add(kind, *flags, |bytes| {
-            let start = bytes.0.len();
-            bytes.0.resize(start + message.buffer_len(), 0);
-            message.emit(&mut bytes.0[start..]);
-        });
+        let mut content = Vec::new();
+        message.emit(&mut content).map_err(|_| Errno::INVAL)?;
+        requests.add(kind, *flags, |bytes| bytes.0.extend(content));
     }
     requests.acknowledge_last();
     socket.send(requests)?;

@@ -10,12 +10,10 @@
 
 use super::ANSWER_TIMEOUT;
 use super::attributes::{Bytes, attribute, octets, text};
-pub(crate) use netlink_packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
-use netlink_packet_core::{NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
-pub(crate) use netlink_sys::protocols::{
-    NETLINK_GENERIC, NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_SOCK_DIAG,
-};
-use netlink_sys::{Socket, SocketAddr};
+pub(crate) use libc::{NETLINK_GENERIC, NETLINK_NETFILTER, NETLINK_ROUTE, NETLINK_SOCK_DIAG};
+pub(crate) use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_DUMP};
+use rtnetlink::packet_core::{NLM_F_DUMP_INTR, NLM_F_REQUEST};
+use rtnetlink::sys::{Socket, SocketAddr};
 use rustix::buffer::spare_capacity;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
@@ -31,6 +29,8 @@ const HEADER_LENGTH: usize = 16;
 const KIND_OFFSET: usize = 4;
 const FLAGS_OFFSET: usize = 6;
 const SEQUENCE_OFFSET: usize = 8;
+const NLMSG_ERROR: u16 = libc::NLMSG_ERROR as u16;
+const NLMSG_DONE: u16 = libc::NLMSG_DONE as u16;
 /// The attribute of an error message that has an explanation in words.
 const NLMSGERR_ATTR_MSG: u16 = 1;
 
@@ -81,8 +81,8 @@ pub(crate) struct BlockingSocket {
 }
 
 impl BlockingSocket {
-    /// `protocol`: one of [`netlink_sys::protocols`].
-    pub(crate) fn open(protocol: isize) -> io::Result<BlockingSocket> {
+    /// `protocol`: for example [`NETLINK_ROUTE`].
+    pub(crate) fn open(protocol: i32) -> io::Result<BlockingSocket> {
         let socket = Socket::new(protocol)?;
         // Only receive messages from the kernel.
         socket.connect(&SocketAddr::new(0, 0))?;

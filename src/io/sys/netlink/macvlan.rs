@@ -11,7 +11,7 @@
 //! The daemon's macvlans have an alias that marks them. It also contains the parent's original settings, so that they
 //! can be restored even after a crash.
 
-use super::{Errno, KernelError, answer, connect, errno, list_all};
+use super::{Errno, KernelError, answer, connect, errno, lists};
 use crate::io::sys::sysctl::{self, SysctlError};
 use haclusterd_proto::MacAddr;
 use rtnetlink::packet_route::link::{
@@ -79,9 +79,9 @@ pub async fn ensure(parent: u32, name: &str, mac: MacAddr) -> Result<u32, Macvla
     };
     // Set the alias before the parent's settings change, so that the original values are never lost.
     let alias = links.alias_on(parent).map_or_else(|| new_alias(parent_name), |alias| Ok(alias.into()))?;
-    update(&handle, name, LinkUnspec::new_with_index(index).alias(alias).build()).await?;
+    update(&handle, name, LinkUnspec::new_with_ifindex(index).alias(alias).build()).await?;
     configure(name, parent_name)?;
-    update(&handle, name, LinkUnspec::new_with_index(index).up().build()).await?;
+    update(&handle, name, LinkUnspec::new_with_ifindex(index).up().build()).await?;
     Ok(index)
 }
 
@@ -159,8 +159,7 @@ struct Links(Vec<Link>);
 
 impl Links {
     async fn list(handle: &Handle) -> Result<Links, KernelError> {
-        let messages = list_all("links", handle.link().get().execute()).await?;
-        Ok(Links(messages.iter().map(Link::of).collect()))
+        Ok(Links(lists::links(handle, |message| Some(Link::of(message))).await?))
     }
 
     fn name_of(&self, index: u32) -> Option<&str> {
@@ -180,7 +179,7 @@ impl Links {
         let last = self.0.iter().filter(same).count() == 1;
         let parent_name = link.parent.filter(|_| last).and_then(|parent| self.name_of(parent));
         let restored = parent_name.map_or(Ok(()), |parent_name| restore(parent_name, &link.alias));
-        match answer(handle.link().del(link.index).execute()).await? {
+        match answer(handle.link().del_ifindex(link.index).execute()).await? {
             // It was already removed, perhaps together with its parent.
             Err(error) if errno(&error) == Errno::NODEV => {}
             other => other.map_err(|error| refusal(&error, "remove", &link.name))?,

@@ -5,13 +5,12 @@
 //! list and reports how that differs. Its memory is as large as the host's own tables.
 
 use super::routing::RemovedRouting;
-use super::{Event, Events, HostAddress, KernelError, Upkeep, list_all};
-use futures::channel::mpsc::UnboundedReceiver;
-use futures::{StreamExt, TryStreamExt};
+use super::{Event, Events, HostAddress, KernelError, Upkeep, lists};
+use futures::StreamExt;
 use haclusterd_proto::MacAddr;
 use ipnet::IpNet;
 use rtnetlink::MulticastGroup;
-use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::sys::AsyncSocket;
@@ -33,7 +32,7 @@ const ROUTING_DELAY: Duration = Duration::from_millis(20);
 /// nothing is read while the daemon adds them.
 pub(super) const RECEIVE_BUFFER_SIZE: usize = 1024 * 1024;
 
-type Messages = UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, rtnetlink::sys::SocketAddr)>;
+type Messages = rtnetlink::proto::NetlinkUnsolicitedStream<RouteNetlinkMessage>;
 
 /// An interface as last reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -99,27 +98,26 @@ impl Monitor {
             MulticastGroup::Ipv4Rule,
             MulticastGroup::Ipv6Rule,
         ];
-        let (mut connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
-        let socket = connection.socket_mut().socket_ref();
+        let (connection, _, messages) = rtnetlink::new_multicast_connection(&groups)?;
+        let socket = connection.socket_ref().socket_ref();
         if let Err(error) = socket2::SockRef::from(socket).attach_filter(&RemovedRouting::filter()) {
             tracing::debug!(%error, "cannot filter the kernel's messages about routes");
         }
         // If neither is allowed, a large takeover is followed by a new list.
         let _ = set_socket_recv_buffer_size_force(socket, self.buffer_size)
             .or_else(|_| set_socket_recv_buffer_size(socket, self.buffer_size));
-        // This task ends with the first message after `messages` is dropped.
+        // This task ends when `messages` is dropped.
         tokio::spawn(connection);
         // The lists need a second socket. In its messages about changes, the kernel repeats the sequence number of the
         // request that caused the change, even if another program sent it. On the same socket, such a message could be
         // taken for the answer.
         let lists = self.lister.run(async {
             let handle = super::connect()?;
-            let links =
-                handle.link().get().execute().map_ok(|link| Some((link.header.index, Link::of(&link)?)));
-            Ok::<_, KernelError>((list_all("links", links).await?, super::list(&handle).await?))
+            let links = lists::links(&handle, |link| Some((link.header.index, Link::of(link)?))).await?;
+            Ok::<_, KernelError>((links, super::list(&handle).await?))
         });
         let (links, addresses) = lists.await.map_err(|_| KernelError::NoAnswer)??;
-        self.report_differences(links.into_iter().flatten().collect(), &addresses);
+        self.report_differences(links.into_iter().collect(), &addresses);
         Ok(messages)
     }
 
@@ -146,7 +144,7 @@ impl Monitor {
                     continue;
                 }
             };
-            let Some((message, _)) = next else { return };
+            let Some(Ok((message, _))) = next else { return };
             if removed.is_empty() {
                 report_at = Instant::now() + ROUTING_DELAY;
             }
@@ -240,7 +238,7 @@ impl Link {
         let flags = message.header.flags;
         let up = flags.contains(LinkFlags::Up | LinkFlags::LowerUp) && !flags.contains(LinkFlags::Dormant);
         let enslaved = message.attributes.iter().any(|it| matches!(it, LinkAttribute::Controller(_)));
-        let arp = !flags.intersects(LinkFlags::Noarp | LinkFlags::Loopback);
+        let arp = !flags.intersects(LinkFlags::NoArp | LinkFlags::Loopback);
         Some(Link { name, up, mac, enslaved, arp })
     }
 }

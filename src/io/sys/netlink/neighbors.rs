@@ -1,8 +1,8 @@
 //! The neighbors of an interface that the kernel knows, and its routes to other networks.
 
-use super::{Kernel, KernelError, answer, list_all};
+use super::{Kernel, KernelError, answer, lists};
 use crate::engine::acks::Peer;
-use futures::{StreamExt, TryStreamExt};
+use futures::TryStreamExt;
 use haclusterd_proto::MacAddr;
 use rtnetlink::Handle;
 use rtnetlink::packet_route::AddressFamily;
@@ -12,8 +12,6 @@ use rtnetlink::packet_route::neighbour::{
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Maximum number of entries that are read. The kernel itself keeps no more than that for IPv4 or IPv6.
-const MAX_ENTRIES: usize = 2048;
 /// Maximum number of neighbors that are returned.
 const MAX_NEIGHBORS: usize = 64;
 /// Addresses for documentation, which no host has (RFC 5737, RFC 3849). The route to them is the default route.
@@ -34,12 +32,9 @@ impl Kernel {
     async fn list_neighbors(&self, ifindex: u32) -> Result<Vec<Peer>, KernelError> {
         let handle = self.connect();
         let gateways = gateways(&handle, ifindex).await?;
-        let mut request = handle.neighbours().get();
-        // Some kernels then only list this interface's neighbors. The others list all, which are filtered below.
-        request.message_mut().attributes.push(NeighbourAttribute::IfIndex(ifindex));
-        let entries = list_all("neighbors", request.execute().take(MAX_ENTRIES)).await?;
-        let here = entries.iter().filter(|entry| entry.header.ifindex == ifindex);
-        let mut known: Vec<(u32, Peer)> = here.filter_map(|entry| known(entry, &gateways)).collect();
+        let entries = lists::neighbors(&handle, ifindex).await?;
+        let mut known: Vec<(u32, Peer)> =
+            entries.iter().filter_map(|entry| known(entry, &gateways)).collect();
         known.sort_by_key(|(idle, peer)| (!peer.gateway, *idle));
         let known = known.into_iter().map(|(_, peer)| peer).take(MAX_NEIGHBORS);
         let mut peers: Vec<Peer> = known.collect();
@@ -75,9 +70,7 @@ impl Kernel {
         if !is_ipv6 {
             request.header.flags = RouteFlags::LookupTable;
         }
-        let handle = self.connect();
-        let routes = handle.route().get(request).execute().try_collect::<Vec<_>>();
-        let route = answer(routes).await.ok()?.ok()?.pop()?;
+        let route = look_up(&self.connect(), request).await.ok()??;
         let (mut ifindex, mut table) = (None, route.header.table.into());
         for attribute in &route.attributes {
             match attribute {
@@ -94,22 +87,25 @@ impl Kernel {
 pub(super) async fn gateways(handle: &Handle, ifindex: u32) -> Result<Vec<IpAddr>, KernelError> {
     let mut all = Vec::new();
     for to in REMOTE_ADDRESSES {
-        let routes = handle.route().get(route_request(to)).execute().try_collect::<Vec<_>>();
-        // Without a route, the answer is an error.
-        let routes = answer(routes).await?.unwrap_or_default();
-        all.extend(routes.iter().filter_map(|route| gateway(route, ifindex)));
+        let route = look_up(handle, route_request(to)).await?;
+        all.extend(route.and_then(|route| gateway(&route, ifindex)));
     }
     Ok(all)
 }
 
 /// The index of the interface by which packets to this address leave. `None`: there is no route to it.
 pub(super) async fn outgoing(handle: &Handle, to: IpAddr) -> Option<u32> {
-    let routes = handle.route().get(route_request(to)).execute().try_collect::<Vec<_>>();
-    let routes = answer(routes).await.ok()?.ok()?;
-    routes.iter().flat_map(|route| &route.attributes).find_map(|attribute| match attribute {
+    let route = look_up(handle, route_request(to)).await.ok()??;
+    route.attributes.iter().find_map(|attribute| match attribute {
         RouteAttribute::Oif(index) => Some(*index),
         _ => None,
     })
+}
+
+/// The kernel's route for a request. `None`: there is none, which the kernel reports as an error.
+async fn look_up(handle: &Handle, request: RouteMessage) -> Result<Option<RouteMessage>, KernelError> {
+    let Ok(request) = handle.route().lookup(request) else { return Ok(None) };
+    Ok(answer(request.execute().try_collect::<Vec<_>>()).await?.unwrap_or_default().pop())
 }
 
 /// The request for the kernel's route to this address.
@@ -139,8 +135,12 @@ fn gateway(route: &RouteMessage, ifindex: u32) -> Option<IpAddr> {
 /// The neighbor in this entry, and the time since its last use in ticks of the kernel. `None`: its MAC address is not
 /// known.
 fn known(entry: &NeighbourMessage, gateways: &[IpAddr]) -> Option<(u32, Peer)> {
-    use NeighbourState::{Delay, Permanent, Probe, Reachable, Stale};
-    if !matches!(entry.header.state, Reachable | Stale | Delay | Probe | Permanent) {
+    let has_mac = NeighbourState::Reachable
+        | NeighbourState::Stale
+        | NeighbourState::Delay
+        | NeighbourState::Probe
+        | NeighbourState::Permanent;
+    if !entry.header.state.intersects(has_mac) {
         return None;
     }
     let (mut addr, mut mac, mut idle) = (None, None, u32::MAX);

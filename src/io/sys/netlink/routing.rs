@@ -9,16 +9,14 @@ pub(crate) use removed::RemovedRouting;
 
 use super::{Errno, IFA_PROTO, Kernel, KernelError, errno};
 use crate::config::{Position, Route, Rule};
+use futures::TryStreamExt;
 use futures::future::join_all;
-use futures::{StreamExt, TryStreamExt};
 use message::RouteKey;
-use rtnetlink::packet_core::{
-    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
-};
-use rtnetlink::packet_route::RouteNetlinkMessage;
+use rtnetlink::Handle;
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REQUEST};
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::packet_route::rule::RuleMessage;
-use rtnetlink::{Handle, IpVersion};
 use std::io;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -164,8 +162,9 @@ fn is_other_rule(keep: &[RoutingEntry]) -> impl Fn(&RuleMessage) -> bool {
 /// All routes of the daemon.
 async fn own_routes(handle: &Handle) -> Result<Vec<RouteMessage>, KernelError> {
     let mut all = Vec::new();
-    for ipv6 in [false, true] {
-        let list = handle.route().get(message::own_routes_request(ipv6)).execute().try_collect::<Vec<_>>();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let request = handle.route().dump().match_family(family).match_protocol(PROTOCOL.into());
+        let list = request.execute().try_collect::<Vec<_>>();
         all.extend(listed("routes", tokio::time::timeout(LIST_TIMEOUT, list).await)?);
     }
     // Old kernels ignore the filter in the request.
@@ -176,8 +175,8 @@ async fn own_routes(handle: &Handle) -> Result<Vec<RouteMessage>, KernelError> {
 /// All rules of the daemon.
 async fn own_rules(handle: &Handle) -> Result<Vec<RuleMessage>, KernelError> {
     let mut all = Vec::new();
-    for version in [IpVersion::V4, IpVersion::V6] {
-        let list = handle.rule().get(version).execute().try_collect::<Vec<_>>();
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        let list = handle.rule().dump().match_family(family).execute().try_collect::<Vec<_>>();
         all.extend(listed("rules", tokio::time::timeout(LIST_TIMEOUT, list).await)?);
     }
     all.retain(message::is_own_rule);
@@ -233,34 +232,15 @@ async fn add(handle: &Handle, entry: &RoutingEntry) -> Result<(), Failure> {
     match entry {
         RoutingEntry::Route(route) => {
             let message = message::route(route).map_err(Failure::NoInterface)?;
-            await_answer(add_route(handle.clone(), message, route.position)).await
+            let mode = match route.position {
+                None => NLM_F_EXCL,
+                Some(Position::First) => 0,
+                Some(Position::Last) => NLM_F_APPEND,
+            };
+            let flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | mode;
+            await_answer(handle.route().add(message).set_flags(flags).execute()).await
         }
-        RoutingEntry::Rule(rule) => {
-            let mut request = handle.rule().add();
-            *request.message_mut() = message::rule(rule);
-            await_answer(request.execute()).await
-        }
-    }
-}
-
-async fn add_route(
-    mut handle: Handle,
-    route: RouteMessage,
-    position: Option<Position>,
-) -> Result<(), rtnetlink::Error> {
-    let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewRoute(route));
-    request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE;
-    request.header.flags |= match position {
-        None => NLM_F_EXCL,
-        Some(Position::First) => 0,
-        Some(Position::Last) => NLM_F_APPEND,
-    };
-
-    match handle.request(request)?.next().await.map(|answer| answer.payload) {
-        Some(NetlinkPayload::Error(error)) if error.code.is_some() => {
-            Err(rtnetlink::Error::NetlinkError(error))
-        }
-        _ => Ok(()),
+        RoutingEntry::Rule(rule) => await_answer(handle.rule().add(message::rule(rule)).execute()).await,
     }
 }
 

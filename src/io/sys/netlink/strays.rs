@@ -2,7 +2,7 @@
 
 use super::blocking::{BlockingSocket, NETLINK_ROUTE};
 use super::neighbors::gateways;
-use super::{HostAddress, Kernel, KernelError, batches, connect, list_all, name_of};
+use super::{HostAddress, Kernel, KernelError, batches, connect, lists, name_of};
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage, AddressScope};
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ impl Kernel {
 
 async fn remove_unneeded(strays: &BTreeMap<(u32, IpNet), String>) -> Result<(), KernelError> {
     let handle = connect()?;
-    let all = list_all("addresses", handle.address().get().execute()).await?;
+    let all = lists::addresses(&handle).await?;
 
     for message in &all {
         let Some(address) = HostAddress::of(message) else { continue };

@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use rtnetlink::packet_core::DefaultNla;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteNextHop, RouteNextHopFlags,
-    RoutePreference, RouteProtocol, RouteScope, RouteType, RouteVia,
+    RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteNextHop, RouteNextHopAttribute,
+    RouteNextHopFlags, RoutePreference, RouteProtocol, RouteScope, RouteType, RouteVia,
 };
 use rtnetlink::packet_route::rule::{
     RuleAction, RuleAttribute, RuleFlags, RuleMessage, RulePortRange, RuleUidRange,
@@ -24,14 +24,6 @@ fn family(ipv6: bool) -> AddressFamily {
 
 fn protocol() -> RouteProtocol {
     RouteProtocol::from(PROTOCOL)
-}
-
-/// The request for a list of all routes of the daemon.
-pub(crate) fn own_routes_request(ipv6: bool) -> RouteMessage {
-    let mut message = RouteMessage::default();
-    message.header.address_family = family(ipv6);
-    message.header.protocol = protocol();
-    message
 }
 
 /// What identifies a route of the daemon.
@@ -89,11 +81,13 @@ impl RouteKey {
     /// The message that removes the route. It does not say where the route leads, so that the kernel removes it in any
     /// case, if the daemon has added it.
     pub(crate) fn message(&self) -> RouteMessage {
-        let mut message = own_routes_request(self.to.addr().is_ipv6());
+        let mut message = RouteMessage::default();
+        message.header.address_family = family(self.to.addr().is_ipv6());
+        message.header.protocol = protocol();
         message.header.destination_prefix_length = self.to.prefix_len();
         message.header.tos = self.tos;
         message.header.kind = self.kind;
-        message.header.scope = RouteScope::NoWhere;
+        message.header.scope = RouteScope::Nowhere;
         message.attributes = vec![
             RouteAttribute::Destination(self.to.addr().into()),
             RouteAttribute::Table(self.table),
@@ -120,9 +114,9 @@ pub(crate) fn route(route: &Route) -> Result<RouteMessage, String> {
         [] => {}
         [hop] if hop.weight == 0 => {
             attributes.extend(index(hop)?.map(RouteAttribute::Oif));
-            attributes.extend(via(hop, route));
+            attributes.extend(via(hop, route, RouteAttribute::Gateway, RouteAttribute::Via));
             if hop.onlink {
-                message.header.flags |= rtnetlink::packet_route::route::RouteFlags::Onlink;
+                message.header.flags |= rtnetlink::packet_route::route::RouteFlags::OnLink;
             }
         }
         hops => {
@@ -138,9 +132,9 @@ fn next_hop(hop: &Hop, route: &Route) -> Result<RouteNextHop, String> {
     next.hops = u8::try_from(hop.weight.saturating_sub(1)).unwrap_or(u8::MAX);
     next.interface_index = index(hop)?.unwrap_or_default();
     if hop.onlink {
-        next.flags = RouteNextHopFlags::Onlink;
+        next.flags = RouteNextHopFlags::OnLink;
     }
-    next.attributes.extend(via(hop, route));
+    next.attributes.extend(via(hop, route, RouteNextHopAttribute::Gateway, RouteNextHopAttribute::Via));
     Ok(next)
 }
 
@@ -149,11 +143,17 @@ fn index(hop: &Hop) -> Result<Option<u32>, String> {
     hop.dev.as_ref().map(index).transpose()
 }
 
-fn via(hop: &Hop, route: &Route) -> Option<RouteAttribute> {
+/// The attribute that names the hop's gateway. An IPv6 gateway of an IPv4 route needs another one.
+fn via<T>(
+    hop: &Hop,
+    route: &Route,
+    same_family: fn(RouteAddress) -> T,
+    other_family: fn(RouteVia) -> T,
+) -> Option<T> {
     let via = hop.via?;
     Some(match (via, route.to) {
-        (IpAddr::V6(via), IpNet::V4(_)) => RouteAttribute::Via(RouteVia::Inet6(via)),
-        _ => RouteAttribute::Gateway(via.into()),
+        (IpAddr::V6(via), IpNet::V4(_)) => other_family(RouteVia::Inet6(via)),
+        _ => same_family(via.into()),
     })
 }
 
@@ -197,20 +197,20 @@ pub(crate) fn rule(rule: &Rule) -> RuleMessage {
     }
     let (action, table) = match rule.action {
         Action::Table(table) => (RuleAction::ToTable, Some(table)),
-        Action::Blackhole => (RuleAction::Blackhole, None),
+        Action::Blackhole => (RuleAction::BlackHole, None),
         Action::Unreachable => (RuleAction::Unreachable, None),
         Action::Prohibit => (RuleAction::Prohibit, None),
     };
     message.header.action = action;
-    let ports = |(start, end)| RulePortRange { start, end };
-    let users = |(start, end)| RuleUidRange { start, end };
+    let ports = |(start, end)| RulePortRange::new(start, end);
+    let users = |(start, end)| RuleUidRange::new(start, end);
     let each = [
         Some(RuleAttribute::Protocol(protocol())),
         Some(RuleAttribute::Priority(rule.priority)),
         rule.from.map(|net| RuleAttribute::Source(net.addr())),
         rule.to.map(|net| RuleAttribute::Destination(net.addr())),
-        rule.iif.clone().map(RuleAttribute::Iifname),
-        rule.oif.clone().map(RuleAttribute::Oifname),
+        rule.iif.clone().map(RuleAttribute::IifName),
+        rule.oif.clone().map(RuleAttribute::OifName),
         rule.mark.map(|(mark, _)| RuleAttribute::FwMark(mark)),
         rule.mark.map(|(_, mask)| RuleAttribute::FwMask(mask)),
         rule.protocol.map(|number| RuleAttribute::IpProtocol(number.into())),
