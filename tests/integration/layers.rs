@@ -42,11 +42,12 @@ const SUBJECTS: [(&str, &[&str]); 2] = [
 
 /// The modules of the engine. Each only imports from those before it. Those that are not listed are the methods of
 /// `Engine`, and may import all. `ports` is `reach/ports`, which is a part of the node's state.
-const ENGINE_MODULES: [&str; 17] = [
+const ENGINE_MODULES: [&str; 18] = [
     "time",
     "text",
     "addresses",
     "hooks",
+    "sites",
     "interface",
     "outbox",
     "election",
@@ -62,8 +63,9 @@ const ENGINE_MODULES: [&str; 17] = [
     "alerts",
 ];
 
-/// The files in these modules that only have methods of `Engine`.
-const ENGINE_METHODS: [&str; 2] = ["src/engine/reach/port_tests.rs", "src/engine/voting/updates.rs"];
+/// The files in these modules that have methods of `Engine`.
+const ENGINE_METHODS: [&str; 3] =
+    ["src/engine/reach/port_tests.rs", "src/engine/sites/update.rs", "src/engine/voting/updates.rs"];
 
 fn layer_of(path: &str) -> u8 {
     LAYERS
