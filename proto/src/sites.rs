@@ -2,7 +2,7 @@
 //!
 //! A *site* is a port, or a `server_name` on it. Only the order of candidates and `status` depend on sites, never a grant.
 
-use crate::units::{Incarnation, VipId};
+use crate::units::{Incarnation, NodeId, VipId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -92,6 +92,8 @@ pub struct Digests {
 pub struct Inheritance {
     /// The VIPs that still need them.
     pub vips: BTreeSet<VipId>,
+    /// The earlier owners, which may have served them.
+    pub from: BTreeSet<NodeId>,
     /// Only their addresses and names matter.
     pub sites: Arc<Sites>,
 }
@@ -103,7 +105,7 @@ pub struct SiteReport {
     pub surveyed_by: Option<Incarnation>,
     /// `None`: it has never listed its sites, or cannot.
     pub survey: Option<Arc<Survey>>,
-    /// Empty without a survey.
+    /// Empty before the first survey.
     pub digests: Digests,
     /// Each VIP is in one entry at most.
     pub inherited: Vec<Inheritance>,

@@ -171,10 +171,10 @@ fn after_a_rollback_only_the_host_that_has_loaded_its_files_earlier_is_behind() 
 
 /// L4
 #[test]
-fn edit_that_nginx_has_not_loaded_puts_no_host_behind() {
+fn edit_that_nginx_has_not_loaded_changes_neither_digest_nor_sites() {
     let mut site = cluster(one_vip(1, 2), by_number);
     // The same workers as at the start.
-    let found = Listing::Found { survey: survey(&[WWW, SHOP]).into(), digest: NEW, workers: 1, at: 99 };
+    let found = Listing::Found { survey: survey(&[WWW]).into(), digest: NEW, workers: 1, at: 99 };
     site.world.kill(1);
     site.world.set_listing(1, found);
     site.world.start(1);
@@ -251,7 +251,7 @@ fn vip_returns_with_nginx_from_a_host_that_lacks_a_site() {
 
 /// L1
 #[test]
-fn owner_needs_a_site_that_it_has_lacked_until_no_member_has_it_also_after_a_restart() {
+fn owner_needs_a_site_that_it_has_lacked_until_no_earlier_owner_has_it_also_after_a_restart() {
     let mut site = cluster(one_vip(1, 3), by_number);
     for at in [1, 2] {
         reload(&mut site, at, &[WWW], OLD);
@@ -269,6 +269,60 @@ fn owner_needs_a_site_that_it_has_lacked_until_no_member_has_it_also_after_a_res
     site.until_served_by(0, 10 * SECOND);
     site.run(SECOND);
     assert_eq!(problems(&site, 2), [""; 0]);
+}
+
+/// L1
+#[test]
+fn host_that_was_off_during_a_removal_by_restarts_does_not_bring_the_site_back() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    site.world.power_off(2);
+    for at in [1, 0] {
+        restart(&mut site, at, &[WWW], NEW);
+        site.run(6 * SECOND);
+    }
+    site.until_served_by(0, 5 * SECOND);
+
+    site.world.start(2);
+    site.stays_served_by(0, 20 * SECOND);
+    assert_eq!(problems(&site, 0), ["node_behind n2"]);
+}
+
+/// L1
+#[test]
+fn site_of_a_failed_owner_is_still_needed_after_a_second_takeover() {
+    let mut site = cluster(Plan { preempt: false, ..one_vip(1, 3) }, by_number);
+    for at in [1, 2] {
+        reload(&mut site, at, &[WWW], OLD);
+    }
+    site.world.set_health(0, false);
+    site.until_served_by(1, SECOND);
+    site.run(2 * SECOND);
+    restart(&mut site, 1, &[WWW], OLD);
+    site.run(5 * SECOND);
+
+    site.world.set_health(0, true);
+    site.run(20 * SECOND);
+    assert_eq!(site.owners(), [0, 1, 2, 0]);
+}
+
+/// L2: nginx only listens on the VIP, and finds the certificate by a variable. So only the owner can see it.
+#[test]
+fn unknown_certificate_counts_as_the_owners() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    reload(&mut site, 1, &[WWW, ("shop", Tls::None)], OLD);
+    reload(&mut site, 0, &[WWW, ("shop", EXPIRED)], OLD);
+    site.stays_served_by(0, 20 * SECOND);
+}
+
+/// L4
+#[test]
+fn one_failure_to_read_nginx_does_not_erase_the_earlier_digests() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    reload(&mut site, 0, &[WWW, SHOP], NEW);
+    site.world.set_listing(0, Listing::Impossible);
+    site.run(2 * SECOND);
+    reload(&mut site, 0, &[WWW, SHOP], NEW);
+    assert_eq!(problems(&site, 0), ["node_behind n1"]);
 }
 
 /// L1

@@ -135,12 +135,14 @@ impl Comparison {
 
             let Some(sites) = host.sites() else { continue };
             let (mut lacks, mut missing) = (BTreeMap::new(), Sites::new());
-            for &(socket, name) in &needs {
+            for &(socket, name, of_owner) in &needs {
                 let covers = |other: &&Host| {
                     let tls = other.sites().and_then(|sites| find(sites, socket, name));
                     matches!(tls, Some(Tls::Certificate { has_name: true, .. }))
                 };
-                let why = match find(sites, socket, name) {
+                // A certificate that only the owner can see is no reason for a move.
+                let tls = find(sites, socket, name).map(|tls| if tls == Tls::None { of_owner } else { tls });
+                let why = match tls {
                     None => SiteState::Missing,
                     Some(Tls::Refused) => SiteState::Refused,
                     Some(Tls::Certificate { ends, .. }) if Some(ends) <= expired_until => SiteState::Expired,
@@ -187,8 +189,8 @@ impl Comparison {
     }
 }
 
-/// L1: the sites that the VIP needs, each at one of its addresses.
-fn needs<'a>(scope: &Scope, hosts: &[&'a Host]) -> Vec<(SocketAddr, &'a str)> {
+/// L1: the sites that the VIP needs, each at one of its addresses, and with the owner's certificate.
+fn needs<'a>(scope: &Scope, hosts: &[&'a Host]) -> Vec<(SocketAddr, &'a str, Tls)> {
     let Some(owner) = hosts.iter().find(|host| Some(host.node) == scope.owner) else { return Vec::new() };
     let inherited =
         owner.report.as_ref().zip(scope.inheritance).and_then(|(report, at)| report.inherited.get(at));
@@ -206,7 +208,7 @@ fn needs<'a>(scope: &Scope, hosts: &[&'a Host]) -> Vec<(SocketAddr, &'a str)> {
             false => !scope.are_ports_written,
         };
         let ips = scope.ips.iter().filter(|ip| counts && [**ip, wildcard(**ip)].contains(&socket.ip()));
-        needs.extend(ips.map(|ip| (SocketAddr::new(*ip, socket.port()), name)));
+        needs.extend(ips.map(|ip| (SocketAddr::new(*ip, socket.port()), name, tls)));
     }
     needs
 }

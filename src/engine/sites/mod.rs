@@ -93,12 +93,8 @@ impl Sites {
             own.surveyed_by = (listing != Listing::Pending).then_some(incarnation);
             match listing {
                 Listing::Pending | Listing::Failed => {}
-                Listing::Impossible => {
-                    *own = SiteReport { surveyed_by: own.surveyed_by, ..SiteReport::default() }
-                }
+                Listing::Impossible => own.survey = None,
                 Listing::Found { survey, digest, workers, at } => {
-                    own.survey = Some(survey);
-                    // A new daemon also reads edits that the same workers have never loaded.
                     let has_loaded = std::mem::replace(&mut own.digests.workers, workers) != workers;
                     let digests = &mut own.digests.all;
                     if (has_loaded || digests.is_empty()) && digests.last() != Some(&digest) {
@@ -106,6 +102,10 @@ impl Sites {
                         digests.push(digest);
                         digests.drain(..digests.len().saturating_sub(MAX_DIGESTS));
                         own.digests.loaded_at = at;
+                    }
+                    // A new daemon also reads edits that the same workers have never loaded.
+                    if digests.last() == Some(&digest) || own.survey.is_none() {
+                        own.survey = Some(survey);
                     }
                 }
             }

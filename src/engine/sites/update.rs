@@ -88,28 +88,33 @@ impl Sites {
             return;
         }
 
+        let mut from = BTreeSet::from_iter(before);
+        let earlier =
+            before.and_then(|node| self.of_others.get(&node)).into_iter().flat_map(|it| &it.inherited);
+        from.extend(earlier.filter(|it| it.vips.contains(&vip)).flat_map(|it| &it.from));
+
         let inherited = &mut Arc::make_mut(&mut self.own).inherited;
         inherited.retain_mut(|it| !(it.vips.remove(&vip) && it.vips.is_empty()));
         let Some(missing) = missing else { return };
-        match inherited.iter_mut().find(|it| it.sites == *missing) {
+        match inherited.iter_mut().find(|it| it.sites == *missing && it.from == from) {
             Some(same) => drop(same.vips.insert(vip)),
-            None => inherited.push(Inheritance { vips: [vip].into(), sites: missing.clone() }),
+            None => inherited.push(Inheritance { vips: [vip].into(), from, sites: missing.clone() }),
         }
     }
 
-    /// L1: forgets the inherited sites that this host has got, or that no other member has.
+    /// L1: forgets the inherited sites that this host has got, or that no earlier owner has.
     fn review_inheritance(&mut self, hosts: &[Host], vips: &BTreeSet<VipId>, me: NodeId) {
         // A daemon that has just started may not know all members yet.
         let Some(own) = hosts.iter().find(|host| host.node == me && self.has_surveyed()) else { return };
-        let is_needed = |socket, name: &str| {
-            !own.may_have(socket, name) && hosts.iter().any(|host| host.may_have(socket, name))
-        };
 
         self.change_own(|report| {
             report.inherited.retain_mut(|inherited| {
                 let sites = Arc::make_mut(&mut inherited.sites);
                 sites.retain(|socket, names| {
-                    names.retain(|name, _| is_needed(*socket, name));
+                    names.retain(|name, _| {
+                        let mut earlier = hosts.iter().filter(|host| inherited.from.contains(&host.node));
+                        !own.may_have(*socket, name) && earlier.any(|host| host.may_have(*socket, name))
+                    });
                     !names.is_empty()
                 });
                 inherited.vips.retain(|vip| vips.contains(vip));

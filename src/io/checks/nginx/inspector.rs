@@ -31,7 +31,7 @@ pub(super) struct NginxState {
     /// The master, or why none was found.
     pub master: Result<Master, String>,
     /// The workers' process IDs before the configuration was read. A worker that starts later may have a newer configuration.
-    workers: Vec<u32>,
+    pub workers: Vec<u32>,
     pub configuration: Configuration,
 }
 

@@ -102,6 +102,7 @@ impl Survey {
                 self.tasks.spawn(files::watch(command.clone(), files, self.shared.clone()));
                 self.tasks.spawn(run(
                     master.pid,
+                    state.workers.clone(),
                     info.outline.clone(),
                     self.host_sites.clone(),
                     self.shared.clone(),
@@ -122,8 +123,8 @@ struct Loaded {
 }
 
 impl Loaded {
-    /// This can block.
-    fn read(master: u32, outline: &Outline, host_sites: &[Pattern]) -> Loaded {
+    /// `workers`: those from before the files were read. Later ones may have loaded other files. This can block.
+    fn read(master: u32, workers: &[u32], outline: &Outline, host_sites: &[Pattern]) -> Loaded {
         let inodes = processes::socket_inodes(&processes::open_files(master).unwrap_or_default());
         let listeners = processes::listeners(master, &inodes);
         let ports: HashSet<u16> = listeners.iter().map(|listener| listener.address.port()).collect();
@@ -143,8 +144,7 @@ impl Loaded {
 
         let takes_ipv4 = |it: &&Listener| it.address.is_ipv6() && it.may_accept(any_ipv4(it.address));
         let for_both_families = listeners.iter().filter(takes_ipv4).map(|it| it.address).collect();
-        let started =
-            processes::children(master).into_iter().filter_map(|pid| Some(processes::stat(pid)?.started));
+        let started = workers.iter().filter_map(|pid| Some(processes::stat(*pid)?.started));
         let workers = (u64::from(master) << 40) ^ started.max().unwrap_or_default();
         Loaded { sites, for_both_families, certificates, workers }
     }
@@ -196,9 +196,15 @@ fn any_ipv4(socket: SocketAddr) -> SocketAddr {
     (Ipv4Addr::UNSPECIFIED, socket.port()).into()
 }
 
-async fn run(master: u32, outline: Arc<Outline>, host_sites: Arc<[Pattern]>, shared: Arc<Shared>) {
+async fn run(
+    master: u32,
+    workers: Vec<u32>,
+    outline: Arc<Outline>,
+    host_sites: Arc<[Pattern]>,
+    shared: Arc<Shared>,
+) {
     let digest = outline.digest;
-    let loaded = spawn_blocking(move || Loaded::read(master, &outline, &host_sites)).await;
+    let loaded = spawn_blocking(move || Loaded::read(master, &workers, &outline, &host_sites)).await;
     let Some(loaded) = loaded.ok().filter(|loaded| loaded.sites.len() <= MAX_SITES / 2) else {
         tracing::warn!("nginx has more than {} sites, so the hosts' sites are not compared", MAX_SITES / 2);
         locked(&shared.sites).progress = Progress::Impossible;
