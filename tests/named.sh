@@ -88,6 +88,9 @@ case "$target $name" in
     'bench sites') ## Time and memory of the survey of 200 and 2,000 HTTPS sites
         measure bench::nginx_sites --test-threads 1
         ;;
+    'bench files') ## A push to three hosts, with 12 and 2,000 sites and with 50 MiB
+        measure bench::files --test-threads 1
+        ;;
     'bench planned') ## Slow pages lost in planned switchovers, beside keepalived
         measure bench::planned
         ;;
@@ -165,8 +168,9 @@ case "$target $name" in
         build_debug
         run tests/aws/run.sh target/test-aws "$program"
         ;;
-    'recipe certbot') ## HTTPS with certbot and a test CA
-        follow_guide
+    'recipe certbot') ## Shared files under systemd, with certbot and a test CA
+        build_debug
+        run env UNITS_CASE=certbot tests/units.sh "$program"
         ;;
     'recipe cloud') ## Requests against the vendors' API models, the probe for load balancers, and OpenStack; needs PyPI
         build_debug
@@ -212,9 +216,6 @@ case "$target $name" in
     'recipe rpm') ## dnf swaps a stand-in for Red Hat's keepalived with haclusterd-keepalived, and back
         build_debug
         run env UNITS_CASE=rpm tests/units.sh "$program"
-        ;;
-    'recipe rsync') ## Copying nginx's files
-        follow_guide
         ;;
 
     *' list')

@@ -3,7 +3,7 @@
 # step. No unit may fail, and commands must reach the daemon. lb1 has no nginx, and lb2 has. The first pair of hosts also has
 # haclusterd-keepalived.
 #
-#   UNITS_CASE  rpm or haproxy: run that units-*.sh instead
+#   UNITS_CASE  rpm, haproxy or certbot: run that units-*.sh instead
 #   UNITS_ROOT  a Debian system with systemd and nginx, whose /usr the containers get [default: this machine]
 #
 # Needs root. All changes stay in memory.
@@ -22,6 +22,18 @@ binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "
 [ "${UNITS_CASE-}" != rpm ] || . "$source/tests/need.sh" rpmbuild:rpm dnf:dnf createrepo_c:createrepo-c keepalived:keepalived
 # shellcheck source=/dev/null
 [ "${UNITS_CASE-}" != haproxy ] || . "$source/tests/need.sh" haproxy:haproxy curl:curl
+# shellcheck source=/dev/null
+[ "${UNITS_CASE-}" != certbot ] || . "$source/tests/need.sh" /usr/bin/python3:python3 openssl:openssl curl:curl
+
+# The packages are only unpacked on the hosts. Installing them here would enable certbot's timer.
+export UNITS_DEBS=$source/target/test-certbot
+if [ "${UNITS_CASE-}" = certbot ] && [ ! -e "$UNITS_DEBS/complete" ]; then
+    mkdir -p "$UNITS_DEBS/partial"
+    apt-get update -qq
+    apt-get install -qq --download-only --reinstall --no-install-recommends \
+        -o Dir::Cache::archives="$UNITS_DEBS" -o APT::Sandbox::User=root certbot python3-certbot-nginx pebble
+    touch "$UNITS_DEBS/complete"
+fi
 
 # Runs in its own namespaces, so its processes, networks and mounts always end with it.
 if [ -z "${UNITS_INSIDE-}" ]; then
@@ -90,7 +102,7 @@ create() {
     cp -r packages "$root"
     rm -f "$root"/usr/sbin/{policy-rc.d,keepalived,haclusterd} "$root"/usr/lib/systemd/system/{keepalived,haclusterd*,systemd-firstboot}.service
 
-    if [ "$host" = lb2 ]; then
+    if [ "$host" = lb2 ] || [ -n "${has_nginx-}" ]; then
         mkdir -p "$root"/var/{lib,log}/nginx
         configure_nginx 127.0.0.1
         systemctl --quiet --root "$root" enable nginx

@@ -11,6 +11,7 @@ pub use snapshot::{
     Snapshot, Vip, VipPriority, VipState,
 };
 
+use crate::files::{FilesRequest, FilesResponse};
 use crate::history::{Outage, OwnerChange};
 use crate::ranking::Rank;
 use crate::token::TokenId;
@@ -86,6 +87,8 @@ pub enum Request {
     HandOver,
     /// List each site on each host.
     Sites,
+    /// Compare or push the shared files.
+    Files(FilesRequest),
 }
 
 impl Request {
@@ -94,7 +97,10 @@ impl Request {
     pub fn needs_root(&self) -> bool {
         match self {
             Request::On { request, .. } | Request::Forced(request) => request.needs_root(),
-            _ => self.command().is_some() || matches!(self, Request::Config | Request::HandOver),
+            _ => {
+                self.command().is_some()
+                    || matches!(self, Request::Config | Request::HandOver | Request::Files(_))
+            }
         }
     }
 
@@ -113,7 +119,9 @@ impl Request {
     pub fn command(&self) -> Option<String> {
         let flag = |is_set: bool, flag| if is_set { flag } else { "" };
         Some(match self {
+            Request::Files(FilesRequest::Push(options)) => options.command(),
             Request::Snapshot
+            | Request::Files(_)
             | Request::Forecast { .. }
             | Request::Events { .. }
             | Request::History
@@ -197,7 +205,7 @@ fn move_command(vip: &str, to: &str, for_s: Option<u32>) -> String {
 }
 
 /// Returns the text, quoted unless it is an ordinary name or address: it may come from a user without permission.
-fn quoted(text: &str) -> String {
+pub(crate) fn quoted(text: &str) -> String {
     let is_plain = |char: char| char.is_alphanumeric() || "-_.:/".contains(char);
     if !text.is_empty() && text.chars().all(is_plain) { text.into() } else { format!("{text:?}") }
 }
@@ -467,6 +475,8 @@ pub enum Response {
     WasUnchanged(bool),
     /// The answer to [`Request::Sites`].
     Sites(crate::sites::SiteTable),
+    /// The answer to [`Request::Files`].
+    Files(FilesResponse),
 }
 
 /// The owners of all VIPs if some members failed.

@@ -10,6 +10,7 @@
 //! ```
 
 use crate::units::NodeId;
+use data_encoding::BASE32_NOPAD;
 use ring::digest::{SHA256, digest};
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,19 @@ impl PublicKey {
     #[must_use]
     pub fn is_same(&self, other: &PublicKey) -> bool {
         self.spki() == other.spki()
+    }
+
+    /// The key as operators see it: its SHA-256 digest, in base 32.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        BASE32_NOPAD.encode(digest(&SHA256, self.spki()).as_ref()).to_ascii_lowercase()
+    }
+
+    /// Returns true if the text has the form of a [fingerprint](PublicKey::fingerprint).
+    #[must_use]
+    pub fn is_fingerprint(text: &str) -> bool {
+        text.len() == BASE32_NOPAD.encode_len(SHA256.output_len())
+            && text.bytes().all(|it| matches!(it, b'a'..=b'z' | b'2'..=b'7'))
     }
 
     fn spki(&self) -> &[u8] {

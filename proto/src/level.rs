@@ -22,6 +22,8 @@ impl Level {
     pub const PORTS: Level = Level(6);
     /// Adds `check.host_sites`, and the exchange of sites.
     pub const SITES: Level = Level(6);
+    /// Adds the conversations of `haclusterd files`.
+    pub const FILES: Level = Level(6);
     /// The level of this release.
     pub const NEWEST: Level = Level::FINISH_PORTS;
 }

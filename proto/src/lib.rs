@@ -11,6 +11,7 @@ pub mod codec;
 pub mod control;
 pub mod document;
 pub mod ethernet;
+pub mod files;
 pub mod findings;
 pub mod founding;
 pub mod history;

@@ -109,7 +109,12 @@ pub struct SiteReport {
     pub digests: Digests,
     /// Each VIP is in one entry at most.
     pub inherited: Vec<Inheritance>,
+    /// Empty unless the node shares files.
+    pub files: FileVersions,
 }
+
+/// The number of each shared path's version. The key is equal on all hosts whose versions go back to the same first push.
+pub type FileVersions = BTreeMap<u64, u64>;
 
 impl SiteReport {
     /// Returns true if the report keeps all limits. An honest node sends no other.
@@ -119,6 +124,7 @@ impl SiteReport {
         let own = self.survey.iter().map(|survey| &survey.sites);
         let mut lists = own.chain(self.inherited.iter().map(|inherited| &*inherited.sites));
         self.digests.all.len() <= MAX_DIGESTS
+            && self.files.len() <= crate::files::MAX_PATHS
             && self.inherited.len() <= crate::cluster::MAX_VIPS
             && lists.all(|sites| {
                 each(sites).count() <= MAX_SITES && each(sites).all(|(_, name, _)| is_name(name))

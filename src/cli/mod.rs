@@ -19,7 +19,7 @@ mod reference;
 #[cfg(test)]
 mod sample;
 
-use self::change::{last_two, orders, priority, settings, token, vip, voter};
+use self::change::{files, last_two, orders, priority, settings, token, vip, voter};
 use self::output::{log, print, prompt};
 use self::setup::{check, container, doctor, import, init, join, migrate, new_node, reset};
 use self::show::{config, events, explain, history, replay, simulate, sites, top};
@@ -231,6 +231,9 @@ Exit codes:
     /// List, add, change or remove VIPs on all nodes.
     #[command(subcommand, after_help = "Example: haclusterd vip add 10.0.0.101/24 --name api")]
     Vip(vip::Command),
+    /// Change nginx's files and certificates on all hosts.
+    #[command(subcommand, after_help = "Example: haclusterd files push")]
+    Files(files::Command),
     /// Show or change VIPs, timers, checks and alerts of all nodes.
     #[command(subcommand, after_help = "Example: haclusterd settings edit")]
     Settings(settings::Command),
@@ -418,6 +421,7 @@ pub fn main() -> u8 {
         Command::Migrate(args) => migrate::run(&args, &paths),
         Command::Container(args) => container::run(args, &paths),
         Command::Doctor(args) => doctor::run(&args, &paths),
+        Command::Files(command) => files::run(&command, &paths),
         Command::Vip(command) => vip::run(&command, &paths),
         Command::Settings(command) => settings::run(&command, &paths.socket),
     }
@@ -470,6 +474,10 @@ fn start_again() -> String {
 
 fn prepare_nginx(paths: &Paths) -> u8 {
     let _flush = log::start(log::LogFormat::default());
+    if let Err(error) = crate::io::files::store::recover(&paths.state_dir) {
+        tracing::error!("cannot take back an interrupted change of the shared files: {error}");
+    }
+
     match paths.load() {
         Ok(config) => {
             checks::allow_listening_on_vips(&config, &paths.state_dir);

@@ -1,5 +1,6 @@
 //! The whole configuration of a node.
 
+use super::files::Files;
 use super::hooks::{self, Fifo, Group, Hook, Mail, Notify, Setup};
 use super::service::{Ipvs, Service};
 use super::{Announce, Check, Cluster, Copies, Node, Vip, Vrrp};
@@ -49,6 +50,7 @@ pub struct Config {
     pub hooks: Vec<Hook>,
     pub mail: Option<Mail>,
     pub web: Option<Web>,
+    pub files: Option<Files>,
     /// Version of the cluster settings, which replace the file's `[cluster]` and `[[vip]]`. 0: there are none.
     pub settings: u64,
     /// A warning for each part of the cluster settings that this host cannot provide, such as a program.

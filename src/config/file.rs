@@ -1,11 +1,12 @@
 //! Writes and changes the configuration file.
 
+use super::files::Files;
 use haclusterd_proto::Priority;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, chown};
 use std::path::Path;
-use toml_edit::{DocumentMut, Value, value};
+use toml_edit::{Array, DocumentMut, Value, value};
 
 /// Replaces the configuration file in one step, because a daemon may read it at any time. Keeps its owner and mode.
 pub(crate) fn replace_config(path: &Path, text: &str) -> Result<(), String> {
@@ -56,11 +57,28 @@ pub(crate) fn set_priority<T, E>(
     priority: Priority,
     reload: impl FnOnce() -> Result<T, E>,
 ) -> Result<Result<T, E>, String> {
+    edit(path, |text| with_priority(text, priority), reload)
+}
+
+/// Like [`set_priority`], for `[files]`.
+pub(crate) fn set_files<T, E>(
+    path: &Path,
+    files: &Files,
+    reload: impl FnOnce() -> Result<T, E>,
+) -> Result<Result<T, E>, String> {
+    edit(path, |text| with_files(text, files), reload)
+}
+
+fn edit<T, E>(
+    path: &Path,
+    edited: impl FnOnce(&str) -> Result<String, toml_edit::TomlError>,
+    reload: impl FnOnce() -> Result<T, E>,
+) -> Result<Result<T, E>, String> {
     let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
     // A symbolic link is kept, and the file that it points to is replaced.
     let file = path.canonicalize().map_err(|error| failed(&error))?;
     let before = super::read(&file).map_err(|error| error.to_string())?;
-    replace_config(&file, &with_priority(&before, priority).map_err(|error| failed(&error.message()))?)?;
+    replace_config(&file, &edited(&before).map_err(|error| failed(&error.message()))?)?;
     let result = reload();
     if result.is_err() {
         replace_config(&file, &before)?;
@@ -71,6 +89,21 @@ pub(crate) fn set_priority<T, E>(
 fn with_priority(text: &str, priority: Priority) -> Result<String, toml_edit::TomlError> {
     let mut document: DocumentMut = text.parse()?;
     set_node_key(&mut document, "priority", i64::from(priority.0));
+    Ok(document.to_string())
+}
+
+fn with_files(text: &str, files: &Files) -> Result<String, toml_edit::TomlError> {
+    let mut trusted = Array::new();
+    for host in &files.trusted {
+        trusted.push_formatted(Value::from(host.to_string()).decorated("\n    ", ""));
+    }
+    trusted.set_trailing_comma(true);
+    trusted.set_trailing("\n");
+
+    let mut document: DocumentMut = text.parse()?;
+    let table = document.entry("files").or_insert(toml_edit::table());
+    table["paths"] = value(Array::from_iter(files.paths.iter().map(|path| path.display().to_string())));
+    table["trusted"] = value(trusted);
     Ok(document.to_string())
 }
 

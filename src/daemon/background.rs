@@ -15,6 +15,7 @@ use super::control::new_key::NewKeys;
 use super::core::executor::Work;
 use super::core::queues::{CommandResult, QueueReceiver, QueueSender, ToBackground, ToCore};
 use super::error::DaemonError;
+use super::files::SharedFiles;
 use super::handles::Handles;
 use super::keepalived::dumps::Dumps;
 use super::keepalived::{AS_KEEPALIVED, migration};
@@ -88,6 +89,7 @@ struct Background {
     reports: Arc<Reports>,
     owners: Arc<Owners>,
     status: Arc<Status>,
+    files: Arc<SharedFiles>,
     dumps: Dumps,
     control_api: Arc<ControlApi>,
     /// Changes of the configuration that operators request.
@@ -232,7 +234,15 @@ impl Background {
         let reloader = Reloader::new(node.clone(), &start);
         let new_keys = NewKeys::new(node.clone(), &start.cluster.newest.document);
         let (options, generation) = (start.options.clone(), start.engine.record.generation);
-        let active = ActiveConfig::new(start, node.clone(), workers, reports.clone(), receivers.clone());
+        let files = Arc::new(SharedFiles::new(node.clone(), status.clone(), reports.clone(), &start.config));
+        let active = ActiveConfig::new(
+            start,
+            node.clone(),
+            workers,
+            reports.clone(),
+            receivers.clone(),
+            files.clone(),
+        );
         let alerts = Alerts::new(node.clone(), receivers.clone(), reports.clone(), owners.clone());
         let (change_sender, changes) = mpsc::channel(1);
         let control_api = Arc::new(ControlApi::new(
@@ -240,6 +250,7 @@ impl Background {
             status.clone(),
             owners.clone(),
             receivers,
+            files.clone(),
             change_sender.clone(),
             end,
         ));
@@ -252,6 +263,7 @@ impl Background {
             wake_watch.clone(),
         ));
         tasks.spawn(serve_control_socket(server, control_api.clone(), commands));
+        tasks.spawn(files.clone().run());
         let background = Background {
             joins: joins::server(&node, active.offer()),
             dumps: Dumps::default(),
@@ -267,6 +279,7 @@ impl Background {
             reports,
             owners,
             status,
+            files,
             control_api,
             changes,
             change_sender,
@@ -578,11 +591,13 @@ impl Background {
                     let _ = self.gossip_sender.try_send((from, addr, bytes));
                 }
             }
+            ToBackground::Conversation(it) => drop(tokio::spawn(self.files.clone().serve(*it))),
             ToBackground::Stranger(bytes) => self.node.document.receive_from_stranger(bytes),
             ToBackground::Join(connection) => drop(tokio::spawn(self.joins.clone().serve(connection))),
             ToBackground::Greet(node, peer) => {
                 self.reports.send(node, true);
                 self.owners.catch_up(node);
+                self.files.compare_soon();
                 self.gossip.greet(peer);
                 self.node.document.compare_with(peer);
             }

@@ -32,6 +32,7 @@ mod control;
 pub(crate) mod core;
 mod error;
 pub(crate) mod failure;
+mod files;
 mod handles;
 pub(crate) mod keepalived;
 mod options;

@@ -139,6 +139,7 @@ impl Engine {
             Input::RealServers(all) => self.node.host.real_servers = all,
             Input::Sockets(sockets) => self.node.listening.sockets = Some(sockets.into_iter().collect()),
             Input::Listed(listing) => self.node.sites.note(listing, self.node.config.record.incarnation),
+            Input::Files(versions) => self.node.sites.note_files(versions),
             Input::Sites(from, report) => self.node.sites.receive(from, report),
             Input::PortAccepted(vip) => self.change_vip(vip, now, |vip, view, _| vip.port_accepted(view)),
             Input::Prepare(command) => self.test_next_owners(&command, now),

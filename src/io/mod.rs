@@ -7,6 +7,7 @@ pub mod checks;
 pub(crate) mod cloud;
 pub mod cluster;
 pub mod fence;
+pub mod files;
 pub mod finishing;
 pub(crate) mod hooks;
 pub mod host;

@@ -79,6 +79,26 @@ pub fn nginx_dump(bytes: &[u8]) {
     let _ = conf::read(&command, &text, "# configuration file /etc/nginx/nginx.conf:\n");
 }
 
+/// Decodes a message of `haclusterd files`. No accepted name may lead outside of its path, not through a link either.
+pub fn shared_files(bytes: &[u8]) {
+    use crate::io::files::channel::Message;
+    use crate::io::files::tree::Kind;
+    use std::path::Component;
+
+    let Ok(Message::Offer { trees, .. } | Message::Trees(trees)) = Message::decode(bytes) else { return };
+    for list in trees.iter().map(|tree| &tree.list.0) {
+        for name in list.keys().map(Path::new) {
+            assert!(
+                name.file_name().is_some() && name.components().all(|it| matches!(it, Component::Normal(_))),
+                "{name:?}"
+            );
+            for parent in name.ancestors().skip(1).filter_map(Path::to_str).filter(|it| !it.is_empty()) {
+                assert_eq!(list[parent].kind, Kind::Directory);
+            }
+        }
+    }
+}
+
 pub mod seeds {
     use super::*;
     use crate::fuzz::read_all;
@@ -87,6 +107,26 @@ pub mod seeds {
 
     fn fixtures(directory: &str) -> Vec<Vec<u8>> {
         read_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(directory))
+    }
+
+    pub fn shared_files() -> Vec<Vec<u8>> {
+        use serde_json::json;
+
+        let digest = "0".repeat(64);
+        let entry = |kind| json!({"kind": kind, "mode": 420, "user": "root", "group": "root"});
+        let list = json!({
+            "a": entry(json!("directory")),
+            "a/b": entry(json!({"file": {"digest": digest, "size": 1}})),
+            "a/...": entry(json!("directory")),
+            "b": entry(json!({"link": {"target": "../a"}})),
+        });
+        let version =
+            json!({"history": [digest], "number": 1, "origin": 1, "tree": digest, "previous": null});
+        let messages = [
+            json!({"trees": [{"path": "/etc/nginx", "version": null, "list": list}]}),
+            json!({"ready": {"versions": {"/etc/nginx": version}, "sites": {"Ok": ["a:80"]}}}),
+        ];
+        messages.iter().map(|message| message.to_string().into_bytes()).collect()
     }
 
     pub fn configuration() -> Vec<Vec<u8>> {

@@ -76,6 +76,7 @@ targets! {
     files::configuration,
     files::keepalived_conf,
     files::nginx_dump,
+    files::shared_files,
 }
 
 impl Target {

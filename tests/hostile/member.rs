@@ -179,6 +179,39 @@ fn without_winning_values(mut message: Message) -> Option<Message> {
     Some(message)
 }
 
+/// Sends one frame about files to `other`, as the node with this state directory. Returns the first frame of the answer, if one arrives.
+pub fn converse(state: &Path, listen: SocketAddr, other: SocketAddr, request: &str) -> String {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let identity = Arc::new(Identity::load(state).unwrap());
+    identity.members.update(Arc::new(load_cluster(state).unwrap().newest.document));
+    let exchange = async {
+        let transport = connect(&identity, listen, Arc::default(), mpsc::channel(1).0);
+        transport.set_peers(&[Peer::at(other)]);
+        while transport.connected().iter().all(|(_, addr)| *addr != other) {
+            tokio::time::sleep(SEND_INTERVAL).await;
+        }
+
+        let (node, _) = transport.connected().into_iter().find(|(_, addr)| *addr == other)?;
+        let mut stream = transport.converse(node).await?;
+        stream.send.write_u32(request.len() as u32).await.ok()?;
+        stream.send.write_all(request.as_bytes()).await.ok()?;
+        let mut answer = Vec::new();
+        while answer.is_empty() {
+            answer.resize(stream.receive.read_u32().await.ok()? as usize, 0);
+        }
+        stream.receive.read_exact(&mut answer).await.ok()?;
+        String::from_utf8(answer).ok()
+    };
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime
+        .block_on(async { tokio::time::timeout(Duration::from_secs(20), exchange).await })
+        .ok()
+        .flatten()
+        .unwrap_or_default()
+}
+
 fn connect(
     identity: &Arc<Identity>,
     bind: SocketAddr,

@@ -5,7 +5,7 @@
 
 mod flood;
 mod frozen;
-mod member;
+pub mod member;
 
 use crate::lab::{Lab, note_line};
 use crate::net::STRANGER;

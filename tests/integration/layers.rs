@@ -27,8 +27,20 @@ const LAYERS: [(&str, u8); 12] = [
 ];
 
 /// The folders of `src/io`. Each only imports from those before it.
-const IO_FOLDERS: [&str; 11] =
-    ["sys", "api", "cluster", "checks", "hooks", "cloud", "fence", "vrrp", "host", "finishing", "balance"];
+const IO_FOLDERS: [&str; 12] = [
+    "sys",
+    "api",
+    "cluster",
+    "files",
+    "checks",
+    "hooks",
+    "cloud",
+    "fence",
+    "vrrp",
+    "host",
+    "finishing",
+    "balance",
+];
 
 /// The folders of `src/config` that are above its types. Each only imports from those before it.
 const CONFIG_FOLDERS: [&str; 3] = ["parse", "settings", "keepalived"];

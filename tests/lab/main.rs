@@ -24,6 +24,7 @@ mod disk;
 mod edits;
 mod everyday;
 mod failures;
+mod files;
 mod finishing;
 mod first_day;
 mod frr;

@@ -32,26 +32,6 @@ END
     wait_for quietly_at lb1 haclusterd move 10.0.0.100 lb1
 }
 
-# Installs a stand-in for ssh, which enters the host's namespaces.
-install_ssh() {
-    cat >/run/bin/ssh <<'END'
-#!/bin/bash
-[ "$1" != -n ] || shift
-exec nsenter --target "$(cat "/run/lab/lb${1#10.0.0.1}/pid")" --net --mount --uts --pid sh -c "${*:2}"
-END
-    chmod +x /run/bin/ssh
-}
-
-# with_ssh HOST COMMANDS: runs commands that log in to other hosts.
-# A process cannot enter the PID namespace of a sibling. So they run outside the host, with its /etc and programs.
-with_ssh() {
-    # shellcheck disable=SC2016
-    own_address=$(address "$1") unshare --mount bash -c 'mount --bind "$0/etc" /etc || exit
-        nginx() { ssh "$own_address" nginx "$@"; }
-        systemctl() { ssh "$own_address" systemctl "$@"; }
-        eval "$1"' "$1" "${2:?}"
-}
-
 # status_says HOST PATTERN
 status_says() { grep -E "$2" <<<"$(quietly_at "$1" haclusterd status 2>&1)"; }
 all_say() { status_says lb1 "$1" && status_says lb2 "$1" && status_says lb3 "$1"; }

@@ -3,7 +3,6 @@
 set -euo pipefail
 case $* in
     "start haclusterd") ;;
-    "start certbot") exec sh -c "$(sed -n 's|^ExecStart=/usr/bin/||p' "$(find /run/programs -name certbot.service)")" ;;
     "reload nginx")
         date >>"/run/lab/$(hostname)/log/reloads"
         exec nginx -s reload

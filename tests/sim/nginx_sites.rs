@@ -3,7 +3,7 @@
 use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
 use super::verdicts::status;
-use haclusterd_engine::{Config, Listing};
+use haclusterd_engine::{Config, Input, Listing};
 use haclusterd_proto::Level;
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::sites::{MemberSites, SiteState, Survey, Tls};
@@ -180,6 +180,26 @@ fn edit_that_nginx_has_not_loaded_changes_neither_digest_nor_sites() {
     site.world.start(1);
     site.run(15 * SECOND);
     assert_eq!(problems(&site, 0), [""; 0]);
+}
+
+/// L4: a renewed certificate changes no digest.
+#[test]
+fn host_with_an_earlier_version_of_shared_files_is_behind() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    let set =
+        |site: &mut Site, at, origin, number| site.world.feed(at, Input::Files([(origin, number)].into()));
+    (0..3).for_each(|at| set(&mut site, at, 7, 1));
+    site.run(SECOND);
+    site.world.power_off(0);
+    (1..3).for_each(|at| set(&mut site, at, 7, 2));
+    site.run(SECOND);
+
+    site.world.start(0);
+    site.stays_served_by(1, 20 * SECOND);
+    assert_eq!(problems(&site, 2), ["node_behind n0"]);
+    // Its versions go back to another first push.
+    set(&mut site, 0, 8, 1);
+    site.until_served_by(0, 2 * SECOND);
 }
 
 /// L6
@@ -362,7 +382,7 @@ fn sites_do_not_count_beside_a_container_or_the_last_release() {
             site.world.set_listing(2, Listing::Impossible);
         } else {
             for at in [0, 1] {
-                site.world.feed(at, haclusterd_engine::Input::Level(site.world.id(2), Level::OLDEST));
+                site.world.feed(at, Input::Level(site.world.id(2), Level::OLDEST));
             }
         }
         reload(&mut site, 0, &[WWW, SHOP, ("new", VALID)], NEW);

@@ -314,8 +314,8 @@ catalog! {
         subject: node;
         text: "{node} is behind: its nginx has a configuration that {ahead} has replaced";
         fix: format!(
-            "copy nginx's files from {ahead} to {node}, and there run `{RELOAD_NGINX}`; if they are meant to differ: \
-             haclusterd clear-failures {ahead}"
+            "on {ahead}, run `haclusterd files push`, or copy nginx's files to {node} and there run `{RELOAD_NGINX}`; if they are \
+             meant to differ: haclusterd clear-failures {ahead}"
         );
     }
     /// `time`: when the first of these certificates ends.
@@ -333,6 +333,27 @@ catalog! {
         subject: node;
         text: "nginx's files on {node} fail their test, so it may not start again: {error}";
         fix: format!("on {node}, repair them until `nginx -t` passes");
+    }
+    /// The node has edits of its own, has never had a push, or the later files fail their test there.
+    FilesOutdated { node: &'a str, ahead: &'a str, why: &'a str } = "files_outdated", Subject after 5000 ms {
+        subject: node;
+        text: "{node} cannot catch up with the files of {ahead}: {why}";
+        fix: format!(
+            "on {node}, compare them with `haclusterd files diff {ahead}`; then run `haclusterd files push --overwrite` on the host \
+             with the right files"
+        );
+    }
+    /// That follows `haclusterd rotate-key`, or the replacement of a host. A voter that an attacker controls can cause it too.
+    FilesKeyChanged { node: &'a str, other: &'a str } = "files_key_changed", Subject after 5000 ms {
+        subject: node;
+        each: other;
+        text: "{node} shares no files with {other}, which has a new key";
+        fix: format!("if `haclusterd files key` on {other} shows that key, run on {node}: haclusterd files trust {other}");
+    }
+    FilesBroken { node: &'a str, error: &'a str } = "files_broken", Subject after 5000 ms {
+        subject: node;
+        text: "{node} cannot read or restore its shared files: {error}";
+        fix: format!("on {node}, repair what that names; haclusterd then tries again");
     }
     Unchecked { node: &'a str } = "node_unchecked", Reporter {
         subject: node;

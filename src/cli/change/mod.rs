@@ -2,6 +2,7 @@
 
 mod disks;
 mod effect;
+pub(super) mod files;
 pub(super) mod last_two;
 pub(super) mod new_vip;
 pub(super) mod orders;

@@ -2,6 +2,7 @@
 
 pub(crate) mod check;
 pub(crate) mod cluster;
+pub(crate) mod files;
 pub(crate) mod hmac;
 pub(crate) mod hooks;
 pub(crate) mod key;

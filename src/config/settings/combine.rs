@@ -5,7 +5,9 @@ use super::{for_node, shared};
 use crate::config::error::{self, ConfigError, Fault, Problems};
 use crate::config::key::{self, Scope};
 use crate::config::parse::section::Section;
-use crate::config::parse::{Seen, check, cluster, hooks, node, service, syntax, track, vips, vrrp, web};
+use crate::config::parse::{
+    Seen, check, cluster, files, hooks, node, service, syntax, track, vips, vrrp, web,
+};
 use crate::config::{Announce, Config, Copies, ProgramRules, programs_beside};
 use haclusterd_proto::Role;
 use haclusterd_proto::settings::Settings;
@@ -107,6 +109,7 @@ pub(in crate::config) fn config(
     let services = service::services(&mut file, &mut problems, &vips).into();
     let ipvs = service::ipvs(&mut file, &mut problems);
     let web = web(&mut file, &mut problems);
+    let files = files::read(&mut file, &mut problems);
     file.report_unknown_keys(&mut problems);
     let config = node.zip(cluster).map(|(node, cluster)| Config {
         node,
@@ -128,6 +131,7 @@ pub(in crate::config) fn config(
         hooks,
         mail,
         web,
+        files,
         settings: settings.map_or(0, ParsedSettings::version),
         lacks,
         withheld,

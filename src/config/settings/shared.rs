@@ -309,6 +309,7 @@ mod tests {
                 "mail.password",
             ),
             ("[web]\nlisten = '0.0.0.0:80'".into(), "web"),
+            ("[files]\ntrusted = []".into(), "files"),
             ("[notify]\nfifo = '/etc/passwd'".into(), "notify"),
         ] {
             let error = parse("", &shared).expect_err(&shared);

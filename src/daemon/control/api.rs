@@ -4,6 +4,7 @@ use super::{handover, new_key, node_commands};
 use crate::daemon::cluster::remote::{self, Remote};
 use crate::daemon::cluster::tokens;
 use crate::daemon::core::queues::{CommandResult, NO_ANSWER, ToCore};
+use crate::daemon::files::SharedFiles;
 use crate::daemon::handles::Handles;
 use crate::daemon::report::alerts::Receivers;
 use crate::daemon::report::owners::Owners;
@@ -27,6 +28,7 @@ pub(in crate::daemon) struct ControlApi {
     status: Arc<Status>,
     owners: Arc<Owners>,
     receivers: Arc<Receivers>,
+    files: Arc<SharedFiles>,
     remote: Remote,
     change_sender: ChangeSender,
     /// Becomes true once the core thread has ended.
@@ -53,10 +55,20 @@ impl ControlApi {
         status: Arc<Status>,
         owners: Arc<Owners>,
         receivers: Arc<Receivers>,
+        files: Arc<SharedFiles>,
         change_sender: ChangeSender,
         end: watch::Receiver<bool>,
     ) -> ControlApi {
-        ControlApi { remote: Remote::new(node.clone()), node, status, owners, receivers, change_sender, end }
+        ControlApi {
+            remote: Remote::new(node.clone()),
+            node,
+            status,
+            owners,
+            receivers,
+            files,
+            change_sender,
+            end,
+        }
     }
 
     /// Carries out a request. Returns once it is done or refused.
@@ -99,8 +111,12 @@ impl ControlApi {
                 let refusal = self.change(Change::ShowConfig(sender)).await;
                 tables.await.map_or(refusal, Response::Config)
             }
-            Request::RotateKey => {
-                new_key::rotate(&self.node, &self.status).await.map_or_else(Response::Error, Response::Done)
+            Request::RotateKey => match new_key::rotate(&self.node, &self.status).await {
+                Ok(text) => Response::Done(text + &self.files.after_new_key().unwrap_or_default()),
+                Err(why) => Response::Error(why),
+            },
+            Request::Files(request) => {
+                self.files.answer(request).await.map_or_else(Response::Error, Response::Files)
             }
             Request::Settings(SettingsRequest::Show) => self.change(Change::ShowSettings).await,
             Request::Settings(request) => self.change(Change::EditSettings(request, caution)).await,

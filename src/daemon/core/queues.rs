@@ -86,6 +86,8 @@ pub(in crate::daemon) enum ToBackground {
     },
     /// A message from a node that is not known as a member.
     Stranger(Vec<u8>),
+    /// A member wants to share files.
+    Conversation(Box<crate::io::cluster::quic::Conversation>),
     /// A new node wants to join.
     Join(quinn::Connection),
     /// A connection to this member came up. Gossip with it at once, because it may have newer records.

@@ -251,6 +251,7 @@ fn start_transport(
         quic::Event::Stream { from, addr, bytes } => {
             background.send_from_network(ToBackground::Stream { from, addr, bytes })
         }
+        quic::Event::Conversation(it) => background.send_from_network(ToBackground::Conversation(it)),
         quic::Event::Stranger { bytes } => background.send_from_network(ToBackground::Stranger(bytes)),
         quic::Event::Join(connection) => background.send_from_network(ToBackground::Join(connection)),
         quic::Event::TooOld(nodes) => core.send(ToCore::Input(Input::TooOld(nodes))),

@@ -160,6 +160,7 @@ pub(in crate::daemon) enum Finder {
     CloudDetection,
     Settings,
     Alerts,
+    Files,
 }
 
 /// The problems of this node, and the reports of all nodes.

@@ -101,6 +101,7 @@ impl Status {
         snapshot.events.sort_by_key(|event| event.age_ms);
         problems.extend(self.reports.found_by(Finder::CloudDetection));
         problems.extend(self.reports.found_by(Finder::Settings));
+        problems.extend(self.reports.found_by(Finder::Files));
         let unwritable = StateDir::check_writable(&self.node.state_dir).err().map(|error| error.to_string());
         problems.extend(
             unwritable

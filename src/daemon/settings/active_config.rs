@@ -6,6 +6,7 @@ use crate::config::settings::show::Sources;
 use crate::config::{self, Config, Membership, Source};
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::ToCore;
+use crate::daemon::files::SharedFiles;
 use crate::daemon::handles::Handles;
 use crate::daemon::report::alerts::Receivers;
 use crate::daemon::report::reports::{Finder, Reports};
@@ -40,6 +41,7 @@ pub(in crate::daemon) struct ActiveConfig {
     workers: Workers,
     reports: Arc<Reports>,
     receivers: Arc<Receivers>,
+    files: Arc<SharedFiles>,
 }
 
 impl ActiveConfig {
@@ -49,6 +51,7 @@ impl ActiveConfig {
         workers: Workers,
         reports: Arc<Reports>,
         receivers: Arc<Receivers>,
+        files: Arc<SharedFiles>,
     ) -> ActiveConfig {
         let Start { reader, file, settings, config, .. } = start;
         let active = ActiveConfig {
@@ -64,6 +67,7 @@ impl ActiveConfig {
             workers,
             reports,
             receivers,
+            files,
         };
         active.publish();
         active
@@ -228,6 +232,7 @@ impl ActiveConfig {
         }
         self.node.core.send(ToCore::Reload(Box::new(config.clone())));
         self.workers.reconfigure(&config);
+        self.files.configure(&config);
         self.node.directory.reconfigure(&config.node);
         self.node.document.set_shared_files(releases::shared_files(&config, self.settings()));
         self.config = config;

@@ -270,6 +270,8 @@ pub enum Input {
     Sockets(Vec<SocketAddr>),
     /// What is known about the sites of this host's nginx.
     Listed(Listing),
+    /// The versions of the files that this host shares.
+    Files(haclusterd_proto::sites::FileVersions),
     /// The last [`Action::PublishSites`] of another node.
     Sites(NodeId, Arc<SiteReport>),
     /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.

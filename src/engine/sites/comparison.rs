@@ -42,10 +42,20 @@ impl Host {
     /// L4
     fn is_behind(&self, other: &Host) -> bool {
         let (Some(own), Some(theirs)) = (&self.report, &other.report) else { return false };
+        // Versions also show a change of certificates alone, and they need no clock.
+        if has_earlier_files(own, theirs) || has_earlier_files(theirs, own) {
+            return !has_earlier_files(theirs, own);
+        }
+
         let (own, theirs) = (&own.digests, &theirs.digests);
         // After a rollback, each has replaced the other's configuration.
         has_replaced(theirs, own) && (!has_replaced(own, theirs) || own.loaded_at < theirs.loaded_at)
     }
+}
+
+/// Whether `other` has a later version of a path that both share.
+fn has_earlier_files(node: &SiteReport, other: &SiteReport) -> bool {
+    node.files.iter().any(|(origin, number)| other.files.get(origin).is_some_and(|later| number < later))
 }
 
 /// Whether the present configuration of `other` is an earlier one of `node`.

@@ -11,7 +11,7 @@ pub(crate) use comparison::{Comparison, Lack};
 pub use overview::SiteOverview;
 
 use comparison::Scope;
-use haclusterd_proto::sites::{MAX_DIGESTS, SiteReport, Survey};
+use haclusterd_proto::sites::{FileVersions, MAX_DIGESTS, SiteReport, Survey};
 use haclusterd_proto::{Incarnation, NodeId, VipId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -110,6 +110,11 @@ impl Sites {
                 }
             }
         });
+    }
+
+    /// Handles [`Input::Files`](crate::Input::Files).
+    pub(crate) fn note_files(&mut self, versions: FileVersions) {
+        self.change_own(|own| own.files = versions);
     }
 
     /// Handles `clear-failures` (L6).

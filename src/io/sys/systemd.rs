@@ -56,6 +56,20 @@ async fn unit_and_jobs() -> Option<(String, String)> {
     Some((unit, systemctl(&["list-jobs", "--plain", "--no-legend", "--full"]).await?))
 }
 
+/// Makes systemd read changed units, if it runs this host. This blocks.
+pub(crate) fn reload_units() -> Result<(), String> {
+    if !std::path::Path::new("/run/systemd/system").exists() {
+        return Ok(());
+    }
+
+    let status = command(&["systemctl".into(), "daemon-reload".into()], Account::own())?.status();
+    if status.is_ok_and(|it| it.success()) {
+        Ok(())
+    } else {
+        Err("`systemctl daemon-reload` has failed: run it again".into())
+    }
+}
+
 /// Returns what `systemctl` prints. `None`: it does not answer in time.
 async fn systemctl(arguments: &[&str]) -> Option<String> {
     let words: Vec<String> =

@@ -14,6 +14,7 @@ mod cost;
 mod course;
 mod fault;
 mod felt;
+mod files;
 mod finish;
 mod growth;
 mod haproxy;

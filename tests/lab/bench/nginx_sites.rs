@@ -35,7 +35,6 @@ fn measure(count: usize) {
 
     let (began, cpu_before, memory_before) = (Instant::now(), cpu_ms(owner), memory(owner, "VmRSS:"));
     lab.nodes.iter().for_each(|node| reload_with(node, &servers));
-    let reloaded = began.elapsed();
     lab.until("lb1 knows the certificates of both hosts", |_| {
         let members = owner.ask("members").unwrap_or_default();
         (0..2).all(|at| members["members"][at]["sites"]["first_expiry"].is_i64())
@@ -46,7 +45,7 @@ fn measure(count: usize) {
     let began = Instant::now();
     assert_eq!(owner.must(&["sites"]).lines().count(), 1 + 2 * count);
     println!(
-        "{count} sites: reloaded after {reloaded:.1?}, compared after {surveyed:.1?}, {cpu} ms of CPU, peak +{grown} KiB, `sites` {:.0?}",
+        "{count} sites: compared after {surveyed:.1?}, {cpu} ms of CPU, peak +{grown} KiB, `sites` {:.0?}",
         began.elapsed()
     );
 

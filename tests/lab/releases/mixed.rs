@@ -275,3 +275,22 @@ mod site_of_7ba19eb {
         }
     }
 }
+
+#[test]
+fn files_name_the_node_that_needs_the_upgrade() {
+    if !is_built() {
+        return;
+    }
+    in_parallel(|| {
+        let mut lab = crate::files::sharing(2);
+        let config = lab.nodes[1].config();
+        lab.nodes[1].set_config(config.split("[files]").next().unwrap());
+        lab.node(2).program = OF_7BA19EB.into();
+        lab.node(2).restart();
+        lab.until_ok(1..=2);
+
+        for command in ["files trust lb2", "files push", "files diff lb2"] {
+            ends(&lab, 1, command, 1, "lb2 has release 0.6.0, which cannot share files: upgrade it");
+        }
+    });
+}

@@ -141,6 +141,7 @@ impl Names {
             Input::Listed(Listing::Failed | Listing::Impossible) => {
                 "the sites of nginx cannot be listed".into()
             }
+            Input::Files(_) => "the versions of the shared files".into(),
             Input::Sites(node, _) => format!("the sites of {}", self.node(*node)),
             Input::Prepare(_) => "told to test the next owners".into(),
             Input::Sockets(sockets) => {

@@ -10,11 +10,12 @@
 //! reader of the table.
 
 use super::{Flag, Key, KeySpec, Parser, Scope};
+use crate::config::files::Trusted;
 use crate::config::hooks::{AlertFormat, Headers, Program, Proxy, Security, Webhook, Words};
 use crate::config::parse::types::*;
 use crate::config::parse::url::{check_url, webhook_url};
 use crate::config::parse::values::*;
-use crate::config::parse::{hmac, place, track, webhook};
+use crate::config::parse::{files as shared_files, hmac, place, track, webhook};
 use crate::config::secret;
 use crate::config::service::Scheduling;
 use crate::config::{Address, Announce, Method, Seed, StatusSet, Url};
@@ -92,6 +93,7 @@ keys! {
         SERVICE("service", Host, RefusedFirst);
         IPVS("ipvs", Host, RefusedFirst);
         WEB("web", Host, RefusedFirst);
+        FILES("files", Host, RefusedFirst);
         // Only read to report that it is no longer supported.
         NGINX("nginx", Host);
     }
@@ -769,6 +771,16 @@ keys! {
         /// Identifies that exchange; the same on all hosts.
         /// Values: 0 to 255.
         SYNC_ID("sync_id", Host): u8 = count(0..=255), default("0");
+    }
+
+    /// `[files]`: What this host [shares](files.md) with the hosts that it trusts. `haclusterd files trust` writes it.
+    files "files." {
+        /// The directories that trusted hosts may read and replace.
+        /// Values: 1 to 16 absolute paths.
+        PATHS("paths", Host): Vec<PathBuf> = texts(shared_files::path), default(r#"["/etc/nginx", "/etc/letsencrypt"]"#);
+        /// The hosts that may do that, and so run anything as root here.
+        /// Values: list of `NAME KEY`, as `haclusterd files key` prints them. Default: required.
+        TRUSTED("trusted", Host): Vec<Trusted> = texts(shared_files::trusted), example("[]");
     }
 
     /// `[web]`: The [HTTP server](configuration.md#the-http-server) for metrics and the status page.

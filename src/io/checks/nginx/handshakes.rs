@@ -33,7 +33,7 @@ pub(super) struct Certificate {
 }
 
 impl Certificate {
-    fn parse(der: &[u8]) -> Option<Certificate> {
+    pub(super) fn parse(der: &[u8]) -> Option<Certificate> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;
         let mut names = Vec::new();
         for name in certificate

@@ -10,6 +10,7 @@
 //! * `limit`: distinguishes an nginx at its connection limit from one that hangs.
 //! * `logs`: checks the log disk.
 //! * `survey`, `handshakes`: list its sites and certificates, which the nodes compare. `files`: tests edits of its files.
+//! * `reload`, `visits`: load and test the files that another host has pushed.
 
 mod answers;
 mod closing;
@@ -23,12 +24,16 @@ mod logs;
 pub(super) mod master;
 mod plan;
 pub(super) mod processes;
+mod reload;
 mod revive;
 mod running;
 mod survey;
+mod visits;
 
 pub(super) use inspector::error_in_files;
+pub(crate) use reload::{Reloader, Tested};
 pub(crate) use survey::{Found, Progress, SiteFacts};
+pub(crate) use visits::{Visits, labels};
 
 use super::http::Client;
 use super::worker::BlockingWorker;

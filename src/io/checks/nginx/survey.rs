@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 /// A site that may recover without a reload is asked again after the first time, which doubles up to the second.
 const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 /// After a reload, the old workers still accept connections for 100 ms, with the old certificates.
-const RELOAD_TIME: Duration = Duration::from_secs(1);
+pub(super) const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 /// What is known about the sites of one nginx.
 #[derive(Debug, Clone, Default)]

@@ -6,7 +6,8 @@
 use super::links::{Origin, Refusal};
 use super::paths::{Addresses, Frame, NUMBER_LEN, is_same_address};
 use super::queue::{self, MAX_QUEUED, Outgoing};
-use super::{Event, Member, Path, STREAM_MAX, Shared, code, too_old};
+use super::{Conversation, Event, Member, Path, STREAM_MAX, Shared, code, too_old};
+use crate::io::cluster::identity::tls;
 use crate::io::locked;
 use futures::StreamExt;
 use futures::future::join_all;
@@ -144,6 +145,7 @@ async fn notify_and_close(shared: Arc<Shared>, link: Link) {
 async fn run(shared: Arc<Shared>, link: Link, messages: queue::Receiver) {
     let writer = tokio::spawn(write(shared.clone(), link.clone(), messages));
     let streams = tokio::spawn(read_streams(shared.clone(), link.clone()));
+    tokio::spawn(accept_conversations(shared.clone(), link.connection.clone()));
     // The readers end after the connection has ended and everything that had arrived has been read.
     read_datagrams(&shared, &link).await;
     let _ = streams.await;
@@ -162,6 +164,15 @@ async fn read_datagrams(shared: &Shared, link: &Link) {
             shared.emit(Event::Datagram { from: link.node, bytes: bytes.slice(start..) });
         }
         // quinn does not use tokio's budget, so a flood of datagrams would otherwise occupy this worker thread.
+        tokio::task::coop::consume_budget().await;
+    }
+}
+
+async fn accept_conversations(shared: Arc<Shared>, connection: Connection) {
+    while let Ok((send, receive)) = connection.accept_bi().await {
+        if let (Some(key), Ok(())) = (tls::peer_key(&connection), send.set_priority(-1)) {
+            shared.emit(Event::Conversation(Box::new(Conversation { key, send, receive })));
+        }
         tokio::task::coop::consume_budget().await;
     }
 }

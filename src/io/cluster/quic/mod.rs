@@ -35,6 +35,7 @@ use super::identity::{Identity, IdentityError, tls};
 use crate::io::locked;
 use crate::io::sys::connection_limit::ConnectionLimit;
 use bytes::Bytes;
+use haclusterd_proto::key::PublicKey;
 use haclusterd_proto::{Level, NodeId, Role};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
@@ -165,6 +166,15 @@ impl Peer {
     }
 }
 
+/// A stream in both directions, which stays on one connection.
+#[derive(Debug)]
+pub struct Conversation {
+    /// The key that the other end has proved in the handshake. A member's name or ID could lead to another one.
+    pub key: PublicKey,
+    pub send: quinn::SendStream,
+    pub receive: quinn::RecvStream,
+}
+
 /// What happens on the connections.
 #[derive(Debug)]
 pub enum Event {
@@ -178,6 +188,8 @@ pub enum Event {
     Datagram { from: NodeId, bytes: Bytes },
     /// A long message, at most [`STREAM_MAX`] bytes. `addr` is the sender's first address, on both paths.
     Stream { from: NodeId, addr: SocketAddr, bytes: Vec<u8> },
+    /// A member has begun a conversation. Each connection has at most eight at a time.
+    Conversation(Box<Conversation>),
     /// A message of a node that is not known as a member, at most [`STREAM_MAX`] bytes.
     Stranger { bytes: Vec<u8> },
     /// A node wants to join. There are at most 128 such connections at a time, and each lasts at most 30 s.
@@ -395,6 +407,16 @@ impl Transport {
             sent |= send(&link.outbox, message.to_vec());
         }
         sent || tally.streams_dropped.add()
+    }
+
+    /// Begins a conversation with a node of [`Level::FILES`]. `None`: it is not connected.
+    pub async fn converse(&self, node: NodeId) -> Option<Conversation> {
+        let dead = self.dead_path(node);
+        let link = self.0.links.to_every_host(node).into_iter().min_by_key(|link| Some(link.path) == dead)?;
+        let (send, receive) = link.connection.open_bi().await.ok()?;
+        // A lease may depend on the other streams.
+        send.set_priority(-1).ok()?;
+        Some(Conversation { key: tls::peer_key(&link.connection)?, send, receive })
     }
 
     /// The highest level that this node and that one have in common, or `None` if it is not connected.

@@ -7,6 +7,8 @@ haclusterd_role: member
 haclusterd_priority: 100
 haclusterd_interface: ""
 haclusterd_config: ""
+haclusterd_files_hosts: []
+haclusterd_files_paths: [/etc/nginx, /etc/letsencrypt]
 haclusterd_first: "{{ groups['haclusterd'] | first }}"
 haclusterd_force_leave: false
 haclusterd_safe_to_stop_retries: 30

@@ -23,6 +23,14 @@ argument_specs:
         description: The interface for VIPs that name none
       haclusterd_config:
         description: The configuration without the table `[node]`
+      haclusterd_files_hosts:
+        description: The hosts of the inventory that share nginx's files, and so trust each other
+        type: list
+        elements: str
+      haclusterd_files_paths:
+        description: The directories that they share
+        type: list
+        elements: str
       haclusterd_first:
         description: The host that creates the cluster
       haclusterd_force_leave:

@@ -25,6 +25,10 @@
     state: directory
     mode: "0755"
 
+- name: Find the hosts to trust
+  ansible.builtin.include_tasks: files.yml
+  when: inventory_hostname in haclusterd_files_hosts
+
 - name: Write the configuration
   ansible.builtin.template:
     src: haclusterd.toml.j2
@@ -32,6 +36,11 @@
     mode: "0600"
     validate: haclusterd --config %s check
   register: haclusterd_file
+
+- name: Let certbot push its renewals
+  ansible.builtin.command: haclusterd files prepare-certbot
+  changed_when: haclusterd_file is changed
+  when: haclusterd_files_hosts | length > 0
 
 - name: Create or join the cluster
   ansible.builtin.include_tasks: join.yml

@@ -20,6 +20,7 @@ mod servers;
 mod tests;
 mod walk;
 
+pub(super) use run::program_of;
 pub(crate) use servers::{Site, SiteTls};
 
 use built::BuildDefaults;

@@ -27,8 +27,8 @@ pub(super) async fn version_and_dump(
     command: &[String],
     timeout: Duration,
 ) -> Result<(String, String), String> {
-    let (name, arguments) = command.split_first().ok_or("the command of nginx is empty: name the program")?;
-    let program = look_up(name, env::var_os("PATH"))?;
+    let program = program_of(command)?;
+    let (name, arguments) = (&command[0], &command[1..]);
     let both = async {
         let version = run(&program, arguments, "-V").await?;
         let dump = run(&program, arguments, "-T").await?;
@@ -40,6 +40,11 @@ pub(super) async fn version_and_dump(
             "{name} -T took longer than {timeout}: check name servers and disks that its configuration uses"
         ))
     })
+}
+
+/// The path of the program that this command runs.
+pub(in crate::io::checks::nginx) fn program_of(command: &[String]) -> Result<PathBuf, String> {
+    look_up(command.first().ok_or("the command of nginx is empty: name the program")?, env::var_os("PATH"))
 }
 
 /// Returns the path of a program. `path`: the environment variable `PATH`.

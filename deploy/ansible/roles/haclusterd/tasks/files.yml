@@ -1,0 +1,10 @@
+# The keys come from the hosts themselves, so no voter can give a trusted name another one.
+# A host that has not joined yet has none. site.yml runs the role again once all have joined.
+- name: Read the keys of the hosts that share files
+  ansible.builtin.command: haclusterd files key
+  delegate_to: "{{ item }}"
+  loop: "{{ haclusterd_files_hosts | reject('==', inventory_hostname) }}"
+  register: haclusterd_files_keys
+  changed_when: false
+  failed_when: false
+  check_mode: false

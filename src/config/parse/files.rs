@@ -1,0 +1,82 @@
+//! Parses `[files]`.
+
+use super::section::Section;
+use super::{key, values};
+use crate::config::error::{Fault, Problems};
+use crate::config::files::{Files, Trusted};
+use haclusterd_proto::files::MAX_PATHS;
+use haclusterd_proto::key::PublicKey;
+use std::path::{Component, PathBuf};
+
+pub(in crate::config) fn read(file: &mut Section<'_>, problems: &mut Problems<'_>) -> Option<Files> {
+    let mut section = file.optional_table(problems, key::root::FILES)?;
+    let paths = section.get(problems, key::files::PATHS);
+    if !(1..=MAX_PATHS).contains(&paths.len()) {
+        let fault = Fault::new(format!("{} paths", paths.len()), format!("write 1 to {MAX_PATHS}"));
+        section.report(problems, key::files::PATHS, fault);
+    }
+
+    for (at, path) in paths.iter().enumerate().take(MAX_PATHS) {
+        if let Some(other) = paths[..at].iter().find(|it| it.starts_with(path) || path.starts_with(it)) {
+            let what = format!("{} and {} overlap", other.display(), path.display());
+            section.report(problems, key::files::PATHS, Fault::new(what, "keep only the outer one"));
+        }
+    }
+
+    let trusted = section.require(problems, key::files::TRUSTED);
+    section.report_unknown_keys(problems);
+    Some(Files { paths, trusted: trusted? })
+}
+
+/// Parses a directory. Hosts compare it as a text, so `/etc/nginx/` becomes `/etc/nginx`.
+pub(crate) fn path(text: &str) -> Result<PathBuf, Fault> {
+    let path = values::absolute(text)?;
+    if path.parent().is_none() || path.components().any(|part| part == Component::ParentDir) {
+        return Err(Fault::expected("a directory below /, without `..`", text));
+    }
+    Ok(path.components().collect())
+}
+
+pub(super) fn trusted(text: &str) -> Result<Trusted, Fault> {
+    match text.split_once(' ') {
+        Some((name, key)) if PublicKey::is_fingerprint(key) => {
+            Ok(Trusted { name: values::name(name)?, key: key.into() })
+        }
+        _ => {
+            Err(Fault::expected("a name and a key, as `haclusterd files key` prints them on that host", text))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Config;
+    use std::path::Path;
+
+    fn parse(keys: &str) -> Result<Config, String> {
+        let text = format!("[node]\nname = 'a'\nlisten = '10.0.0.1'\n[files]\n{keys}");
+        Config::parse(&text, Path::new("h.toml")).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn paths_have_a_default_and_one_spelling() {
+        let paths = |keys| format!("{:?}", parse(keys).unwrap().files.unwrap().paths);
+        assert_eq!(paths("trusted = []"), r#"["/etc/nginx", "/etc/letsencrypt"]"#);
+        assert_eq!(paths("trusted = []\npaths = '/etc//nginx/'"), r#"["/etc/nginx"]"#);
+    }
+
+    #[test]
+    fn mistakes_name_their_line_and_key() {
+        for (keys, error) in [
+            ("trusted = ['lb2']", "h.toml:5: files.trusted: expected a name and a key"),
+            ("trusted = ['lb2 abc']", "h.toml:5: files.trusted: expected a name and a key"),
+            ("paths = ['/a']", "files.trusted: missing"),
+            ("trusted = []\npaths = []", "h.toml:6: files.paths: 0 paths"),
+            ("trusted = []\npaths = ['/']", "h.toml:6: files.paths: expected a directory below /"),
+            ("trusted = []\npaths = ['/etc/../root']", "h.toml:6: files.paths: expected a directory below /"),
+            ("trusted = []\npaths = ['/a/b', '/a']", "h.toml:6: files.paths: /a/b and /a overlap"),
+        ] {
+            assert!(parse(keys).unwrap_err().contains(error), "{keys}: {:?}", parse(keys).err());
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Tests and reloads nginx after its files have changed.
+
+use super::conf::{self, NginxInfo};
+use super::running::{self, Finder, Place};
+use super::{READ_TIMEOUT, processes};
+use crate::config::{Config, Kind, Vip};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::File;
+use std::io::{Read, Seek, SeekFrom};
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep};
+
+/// A reload may take this long, besides three times as long as the test. nginx tries for 2.5 s to bind an address.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of bytes that are read from an error log at a time.
+const MAX_LOG: u64 = 1 << 20;
+
+/// How to find this host's nginx: as its first check does.
+#[derive(Debug, Clone)]
+pub(crate) struct Reloader {
+    command: Option<Vec<String>>,
+    pid_file: Option<PathBuf>,
+    vips: Vec<IpAddr>,
+}
+
+/// Files that have passed nginx's test.
+pub(crate) struct Tested {
+    pub info: NginxInfo,
+    took: Duration,
+}
+
+impl Reloader {
+    pub(crate) fn new(config: &Config) -> Reloader {
+        let check = config
+            .checks
+            .iter()
+            .find_map(|it| if let Kind::Nginx(nginx) = &it.kind { Some(nginx) } else { None });
+        Reloader {
+            command: check.and_then(|it| it.command.clone()),
+            pid_file: check.and_then(|it| it.pid_file.clone()),
+            vips: config.all_vips().flat_map(Vip::ips).collect(),
+        }
+    }
+
+    /// The process ID of the master, if one runs, and the command that starts nginx.
+    pub(crate) async fn find(&self) -> Result<(Option<u32>, Vec<String>), String> {
+        let Reloader { command, pid_file, vips } = self.clone();
+        let found = spawn_blocking(move || Finder::default().find(pid_file.as_deref(), &vips, 0)).await;
+        match found.map_err(|error| error.to_string())? {
+            Ok(master) if master.place >= Place::Container => {
+                Err("nginx runs in a container, but shared files need it on the host".into())
+            }
+            Ok(master) => {
+                let unknown = "nginx does not run as root: write its `command` into the check of nginx";
+                Ok((Some(master.pid), command.or(master.command).ok_or(unknown)?))
+            }
+            Err(why) if why == running::NOT_RUNNING => {
+                let command = command.unwrap_or_else(|| vec!["nginx".into()]);
+                conf::program_of(&command).map(|_| (None, command))
+            }
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Runs `nginx -T`.
+    pub(crate) async fn test(&self) -> Result<Tested, String> {
+        let (began, (_, command)) = (Instant::now(), self.find().await?);
+        Ok(Tested { info: conf::find(&command, READ_TIMEOUT).await?, took: began.elapsed() })
+    }
+
+    /// Makes nginx load its files. Returns false if it does not run.
+    ///
+    /// A reload only counts once there are new workers: nginx can refuse files that pass its test, such as a changed
+    /// `limit_req_zone`, and only says so in its log.
+    pub(crate) async fn reload(&self, tested: &Tested) -> Result<bool, String> {
+        let (Some(master), _) = self.find().await? else { return Ok(false) };
+        let logs: Vec<PathBuf> =
+            tested.info.logs.iter().filter(|it| it.errors).map(|it| it.path.clone()).collect();
+        let begun = spawn_blocking(move || Reload::begin(master, &logs)).await;
+        let mut reload = begun.map_err(|error| error.to_string())??;
+
+        let limit = RELOAD_TIMEOUT + 3 * tested.took;
+        let end = Instant::now() + limit;
+        while Instant::now() < end {
+            sleep(POLL_INTERVAL).await;
+            let looked = spawn_blocking(move || (reload.is_done(), reload)).await;
+            let (is_done, same) = looked.map_err(|error| error.to_string())?;
+            if is_done? {
+                return Ok(true);
+            }
+            reload = same;
+        }
+        Err(format!("nginx has started no new workers within {} s: see its error log", limit.as_secs()))
+    }
+}
+
+/// A reload that is under way. Its methods can block.
+struct Reload {
+    master: u32,
+    old_workers: Vec<u32>,
+    /// Each is read from where it ended before the reload.
+    logs: Vec<File>,
+}
+
+impl Reload {
+    fn begin(master: u32, paths: &[PathBuf]) -> Result<Reload, String> {
+        let mut logs = Vec::new();
+        for path in paths.iter().filter(|path| path.is_file()) {
+            logs.extend(File::open(path).and_then(|mut log| log.seek(SeekFrom::End(0)).map(|_| log)));
+        }
+
+        let old_workers = processes::children(master);
+        let pid = i32::try_from(master).ok().and_then(Pid::from_raw).ok_or("nginx has no process ID")?;
+        kill_process(pid, Signal::HUP).map_err(|error| format!("cannot reload nginx: {error}"))?;
+        Ok(Reload { master, old_workers, logs })
+    }
+
+    fn is_done(&mut self) -> Result<bool, String> {
+        if processes::children(self.master).iter().any(|pid| !self.old_workers.contains(pid)) {
+            return Ok(true);
+        }
+
+        for log in &mut self.logs {
+            let mut bytes = Vec::new();
+            let _ = log.take(MAX_LOG).read_to_end(&mut bytes);
+            if let Some((_, rest)) =
+                String::from_utf8_lossy(&bytes).split_once(&format!("[emerg] {}#", self.master))
+            {
+                let line = rest.lines().next().unwrap_or_default();
+                return Err(format!(
+                    "nginx has refused the reload: {}",
+                    line.split_once(": ").map_or(line, |it| it.1)
+                ));
+            }
+        }
+        Ok(false)
+    }
+}
