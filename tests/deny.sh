@@ -45,6 +45,5 @@ if ! GIT_TERMINAL_PROMPT=0 timeout 20 git ls-remote "$database" HEAD >/dev/null 
     echo "NOT RUN: advisories were not checked: cannot reach $database"
     exit
 fi
-# This version builds with the oldest Rust that haclusterd supports.
-cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny@0.20.2
+cargo deny --version >/dev/null 2>&1 || cargo install --locked cargo-deny@0.22.3
 cargo deny --locked check
