@@ -4,7 +4,7 @@
 # and while the package is restarted, killed, reinstalled, stopped, removed and purged. Before that, they upgrade from OLD.deb
 # (released/upgrade.sh). DIRECTORY contains vipclient. `make test-package` builds everything.
 # With PACKAGE_CASE=keepalived, it runs package-keepalived.sh instead, and with PACKAGE_CASE=drop-ins, package-drop-ins.sh.
-# PACKAGE_SUITE chooses another release of Debian, such as trixie.
+# The hosts run Debian 12. PACKAGE_SUITE chooses another release, such as trixie.
 #
 # Needs root, 1 GB of disk space below target/ and, for the first run, a Debian mirror. Changes nothing else on this machine.
 set -euo pipefail
@@ -17,7 +17,7 @@ fi
 bin=$(realpath "${1:?usage: package.sh DIRECTORY RELEASE OLD.deb}")
 release=$(realpath "$2") old=$(realpath "$3") tests=$(dirname "$(realpath "$0")")
 suite=bookworm packages=network-manager,ifupdown,rpm
-[ "${PACKAGE_CASE-}" != keepalived ] || suite=bullseye packages=keepalived,psmisc,procps
+[ "${PACKAGE_CASE-}" != keepalived ] || packages=keepalived,psmisc,procps
 suite=${PACKAGE_SUITE:-$suite}
 base=$(dirname "$bin")/package-test/$suite-${packages%%,*}
 
