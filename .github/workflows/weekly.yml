@@ -15,6 +15,7 @@ jobs:
         command:
           - tests/deny.sh
           - make test-long
+          - make test-package
           - make recipe NAME=haproxy
           - make recipe NAME=rpm
           - make recipe NAME=prometheus

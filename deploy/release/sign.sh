@@ -1,38 +1,67 @@
 #!/usr/bin/env bash
-# Signs the release in target/dist, and writes the index for APT. Any web server can then publish that directory. This is a separate step, so
-# that the build scripts of crates never run where the key is.
+# sign.sh [files | apt]: signs the release in target/dist, and writes the index for APT, or does only one of the two. Any web server can then
+# publish that directory. This is a separate step, so that the build scripts of crates never run where the key is.
 #
-#   RELEASE_KEY    the GnuPG key [default: a key that is only good for tests]
+#   RELEASE_KEY         the GnuPG key [default: a key that is only good for tests]
+#   RELEASE_SECRET_KEY  instead, the output of `gpg --armor --export-secret-keys`, without a passphrase
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-. tests/need.sh rpmsign:rpm apt-ftparchive:apt-utils gpg:gnupg
+part=${1:-all} key=${RELEASE_KEY:-} is_test_key=
+fail() { echo "$*" >&2; exit 1; }
+[[ $part =~ ^(all|files|apt)$ ]] || fail "usage: sign.sh [files | apt]"
+# A missing secret of a workflow is empty, and must not lead to the test key.
+[ -n "${RELEASE_SECRET_KEY-unset}" ] || fail "RELEASE_SECRET_KEY is empty; on GitHub, add the repository secret RELEASE_KEY"
+
+tools=(gpg:gnupg)
+[ "$part" = apt ] || tools+=(rpmsign:rpm)
+[ "$part" = files ] || tools+=(apt-ftparchive:apt-utils)
+# shellcheck source=/dev/null
+. tests/need.sh "${tools[@]}"
 cd target/dist
 
-key=${RELEASE_KEY:-}
-if [ -z "$key" ]; then
-    key="haclusterd test key" GNUPGHOME=$(mktemp -d)
+if [ -z "$key" ] || [ -n "${RELEASE_SECRET_KEY:-}" ]; then
+    GNUPGHOME=$(mktemp -d)
     export GNUPGHOME
     trap 'gpgconf --kill gpg-agent; rm -rf "$GNUPGHOME"' EXIT
-    gpg --quiet --batch --passphrase '' --quick-generate-key "$key" rsa3072 sign 30d
+    if [ -n "${RELEASE_SECRET_KEY:-}" ]; then
+        printenv RELEASE_SECRET_KEY | gpg --quiet --batch --import
+    else
+        is_test_key=yes
+        gpg --quiet --batch --passphrase '' --quick-generate-key "haclusterd test key" rsa3072 sign 30d
+    fi
+    key=$(gpg --quiet --list-secret-keys --with-colons | awk -F: '/^fpr/ && !seen++ { print $10 }')
+    [ -n "$key" ] || fail "RELEASE_SECRET_KEY has no secret key; export it with: gpg --armor --export-secret-keys"
 fi
 sign() { gpg --batch --yes --local-user "$key" --digest-algo SHA512 "$@"; }
+
+sign_files() {
+    rpmsign --delsign ./*.rpm >/dev/null
+    rpmsign --addsign --define "_gpg_name $key" --define "__gpg $(command -v gpg)" ./*.rpm >/dev/null
+    sha256sum -- haclusterd* THIRD-PARTY-NOTICES.txt sbom.cdx.json >SHA256SUMS
+    sign --armor --detach-sign SHA256SUMS
+}
+
+index_apt() (
+    cd apt
+    rm -rf dists
+    archs=$(for deb in pool/*.deb; do dpkg-deb --field "$deb" Architecture; done | grep -vx all | sort -u | xargs)
+    for arch in $archs; do
+        mkdir -p "dists/stable/main/binary-$arch"
+        apt-ftparchive --arch "$arch" packages pool >"dists/stable/main/binary-$arch/Packages"
+    done
+    fields=(Origin=haclusterd Suite=stable Codename=stable Components=main "Architectures=$archs")
+    apt-ftparchive "${fields[@]/#/-oAPT::FTPArchive::Release::}" release dists/stable >Release
+    sign --clearsign --output dists/stable/InRelease Release
+    rm Release
+)
+
 gpg --armor --export "$key" >key.asc
-rpmsign --delsign ./*.rpm >/dev/null
-rpmsign --addsign --define "_gpg_name $key" --define "__gpg $(command -v gpg)" ./*.rpm >/dev/null
-sha256sum -- haclusterd* THIRD-PARTY-NOTICES.txt sbom.cdx.json >SHA256SUMS
-sign --armor --detach-sign SHA256SUMS
+[ "$part" = apt ] || sign_files
+[ "$part" = files ] || index_apt
 
-cd apt
-rm -rf dists
-archs=$(for deb in pool/*.deb; do dpkg-deb --field "$deb" Architecture; done | grep -vx all | sort -u | xargs)
-for arch in $archs; do
-    mkdir -p "dists/stable/main/binary-$arch"
-    apt-ftparchive --arch "$arch" packages pool >"dists/stable/main/binary-$arch/Packages"
-done
-fields=(Origin=haclusterd Suite=stable Codename=stable Components=main "Architectures=$archs")
-apt-ftparchive "${fields[@]/#/-oAPT::FTPArchive::Release::}" release dists/stable >Release
-sign --clearsign --output dists/stable/InRelease Release
-rm Release
-
-ls ..
-[ -n "${RELEASE_KEY:-}" ] && echo "publish target/dist" || echo "warning: signed with a test key; to publish a release, set RELEASE_KEY"
+ls
+if [ -n "$is_test_key" ]; then
+    echo "warning: signed with a test key; to publish a release, set RELEASE_KEY"
+else
+    echo "publish target/dist"
+fi
