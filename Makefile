@@ -121,11 +121,22 @@ deb: ## Build the Debian packages for this host, in target/dist
 	deploy/keepalived/build.sh "$$version" target/dist && \
 	deploy/debian/build.sh "$(TARGET)/release/haclusterd" "$$arch" "target/dist/haclusterd_$${version}_$$arch.deb"
 
-install: ## Build the Debian package, and install it (root)
+# DESTDIR: puts plain files below this directory. SUDO=sudo: builds as this user, and installs as root.
+install: ## Build and install: the Debian package, or plain files without dpkg or with DESTDIR (root)
+ifeq ($(if $(DESTDIR),,$(shell command -v dpkg >/dev/null && command -v apt-get)),)
+	CARGO=$(firstword $(CARGO)) deploy/prerequisites.sh plain
+	$(CARGO) build --release --locked --bin haclusterd
+	deploy/packaging.sh "$(TARGET)/release/haclusterd"
+	$(SUDO) env DESTDIR="$(DESTDIR)" deploy/install.sh "$(TARGET)/release/haclusterd"
+else
 	bash -c '. tests/need.sh python3:python3'
 	CARGO=$(firstword $(CARGO)) deploy/prerequisites.sh install
 	$(MAKE) deb
-	apt-get install --yes --reinstall --allow-downgrades ./target/dist/haclusterd_*.deb
+	$(SUDO) apt-get install --yes --reinstall --allow-downgrades ./target/dist/haclusterd_*.deb
+endif
+
+uninstall: ## Remove the plain files of make install; configuration and state stay (root)
+	$(SUDO) env DESTDIR="$(DESTDIR)" deploy/install.sh --remove
 
 # The top of the script lists its variables.
 release: ## Build packages, static binaries and an APT repository, in target/dist

@@ -1,24 +1,40 @@
 #!/bin/sh
-# prerequisites.sh [deb | install]: names all that this target of the Makefile would miss, before anything is compiled.
+# prerequisites.sh [deb | install | plain]: names all that the Makefile would miss, before anything is compiled.
+# `install` is `make install` with a package, and `plain` is `make install` without one.
 set -eu
-missing=
+mode=${1:-deb} missing=
 lacks() { missing="$missing
   $1"; }
 needs() { command -v "$1" >/dev/null || lacks "$1: $2"; }
 
-needs "${CARGO:-cargo}" 'install Rust from https://rustup.rs; if only sudo lacks it, run "make deb" without sudo'
-needs cc 'apt-get install gcc'
-needs python3 'apt-get install python3'
-needs dpkg-deb 'this is not Debian or Ubuntu; see "Other distributions" in docs/guide/install.md'
+target=install compiler='apt-get install gcc' headers='apt-get install libc6-dev'
+[ "$mode" != deb ] || target=deb
+if [ "$mode" = plain ] && ! command -v apt-get >/dev/null; then
+    compiler='install gcc' headers='install glibc-devel, or the like'
+fi
+
+without_sudo='make install SUDO=sudo'
+[ "$mode" != deb ] || without_sudo='make deb'
+needs "${CARGO:-cargo}" "install Rust from https://rustup.rs; if only sudo lacks it, run \"$without_sudo\" without sudo"
+needs cc "$compiler"
 if command -v cc >/dev/null && ! echo '#include <stdio.h>' | cc -E - >/dev/null 2>&1; then
-    lacks 'the headers of the C library: apt-get install libc6-dev'
+    lacks "the headers of the C library: $headers"
 fi
-if [ "${1:-}" = install ]; then
-    needs apt-get 'run "make deb", and install the package with dpkg'
-    [ "$(id -u)" = 0 ] || lacks 'root: run "make deb", and then as root: apt-get install ./target/dist/haclusterd_*.deb'
+
+if [ "$mode" = plain ]; then
+    needs find 'install findutils'
+    needs gzip 'install gzip'
+    [ "${PREFIX:-/usr}" = /usr ] || lacks "PREFIX=/usr, which the units name; for the program alone: cargo install --locked --path ."
+else
+    needs python3 'apt-get install python3'
+    needs dpkg-deb 'this is not Debian or Ubuntu; "make install" needs no package'
 fi
+if [ $target = install ] && [ -z "${DESTDIR:-}${SUDO:-}" ] && [ "$(id -u)" != 0 ]; then
+    lacks 'root: run "make install SUDO=sudo"'
+fi
+
 if [ -n "$missing" ]; then
-    echo "make ${1:-deb} needs:$missing" >&2
+    echo "make $target needs:$missing" >&2
     exit 1
 fi
 "$(dirname "$0")/release/package-version.sh" 0 >/dev/null

@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 # shellcheck source=/dev/null
 . tests/need.sh shellcheck:shellcheck
-shellcheck .ci/run deploy/release/{commit-time,compile,package-version,rpm}.sh deploy/prerequisites.sh deploy/debian/{build.sh,postinst,prerm,postrm} \
-    tests/{named,shellcheck,ruff,deny,check-release,cloud-init,demo-check,as-user}.sh tests/released/*.sh tests/{recipes,guest}/*.sh tests/vm/old-kernel.sh \
+shellcheck .ci/run deploy/release/*.sh deploy/{install,packaging,prerequisites,stage}.sh deploy/debian/{build.sh,postinst,prerm,postrm} \
+    tests/{named,shellcheck,ruff,deny,check-release,cloud-init,demo-check,as-user,smoke}.sh tests/released/*.sh tests/{recipes,guest}/*.sh tests/vm/old-kernel.sh \
     deploy/keepalived/{build.sh,init,postinst,prerm,postrm} tests/package-{keepalived,drop-ins,files}.sh tests/firewalls.sh \
     tests/{containers,units,units-rpm,units-haproxy,units-certbot}.sh deploy/cloud/aws/host/*.sh tests/aws/run.sh tests/aws/image/*

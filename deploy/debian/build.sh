@@ -9,27 +9,11 @@ trap 'rm -rf "$root"' EXIT
 umask 022
 chmod 755 "$root"
 
-put_in() { install -D -m 644 -t "$root/$1" "${@:2}"; }
-put_as() { install -D -m 644 "$2" "$root/$1"; }
-
-install -D "$binary" "$root/usr/sbin/haclusterd"
-put_in usr/lib/systemd/system deploy/haclusterd{,-handover@,-nginx}.service
-for proxy in nginx haproxy openresty angie; do
-    put_as usr/lib/systemd/system/$proxy.service.d/haclusterd.conf deploy/nginx-wants-haclusterd.conf
-done
-put_as usr/lib/sysusers.d/haclusterd.conf deploy/haclusterd.sysusers
-put_in usr/share/man/man1 $made/man/*.1
-put_in usr/share/man/man5 $made/man/*.5
-put_as usr/share/bash-completion/completions/haclusterd $made/haclusterd.bash
-put_in usr/share/fish/vendor_completions.d $made/haclusterd.fish
-put_as usr/share/zsh/vendor-completions/_haclusterd $made/haclusterd.zsh
-put_as usr/share/lintian/overrides/haclusterd deploy/debian/lintian
-put_in $doc deploy/debian/copyright $made/THIRD-PARTY-NOTICES.txt
-mapfile -t manual < <(grep '^[^#]' deploy/manual.txt)
-find -H "${manual[@]}" -type f | while read -r path; do put_as "$doc/$path" "$path"; done
-put_in $doc/examples deploy/{haclusterd.toml,own-user.conf} "$root/$doc"/deploy/{prometheus/*,grafana/*,cloud/*.*}
-put_as $doc/changelog.Debian $made/changelog
-gzip -9n "$root/$doc/changelog.Debian" "$root"/usr/share/man/man?/*
+deploy/stage.sh "$binary" "$root"
+mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
+install -D -m 644 deploy/debian/lintian "$root/usr/share/lintian/overrides/haclusterd"
+install -m 644 deploy/debian/copyright $made/THIRD-PARTY-NOTICES.txt "$root/$doc"
+gzip -9n <$made/changelog >"$root/$doc/changelog.Debian.gz"
 
 # The newest version of a symbol that the program uses. Unlike dpkg-shlibdeps, this also works for another architecture.
 glibc=$(LC_ALL=C grep -aoE 'GLIBC_2\.[0-9]+' "$binary" | cut -d_ -f2 | sort -V | tail -n 1)
