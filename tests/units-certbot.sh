@@ -84,7 +84,7 @@ join_cluster() {
     on lb1 run haclusterd token create
     paste_line
 }
-has_owner() { quietly haclusterd status -o json | grep -qF "\"owner\": \"$1\""; }
+has_owner() { [[ $(quietly haclusterd status -o json) = *"\"owner\": \"$1\""* ]]; }
 serial_on() {
     in_client openssl s_client -connect "10.0.0.1${1#lb}:443" -servername $shop -verify_hostname $shop -CAfile root.crt -verify_return_error \
         </dev/null 2>/dev/null | openssl x509 -noout -serial
@@ -193,8 +193,9 @@ on_all wait_for has_verdict
 
 say "Without haclusterd's program, certbot still runs"
 on lb4 run mv /usr/sbin/haclusterd /usr/sbin/away
-on lb4 follow Renew 1
-[ "$(on lb4 property certbot ExecMainStartTimestampMonotonic)" != 0 ] || fail_here lb4 "systemd has skipped certbot"
+# The renewal itself fails on a backup.
+on lb4 quietly systemctl start certbot || true
+[ -e lb4/root/var/log/letsencrypt/letsencrypt.log ] || fail_here lb4 "systemd has skipped certbot"
 on lb4 run mv /usr/sbin/away /usr/sbin/haclusterd
 on lb4 run haclusterd leave
 

@@ -87,7 +87,7 @@ pub fn shared_files(bytes: &[u8]) {
 
     let Ok(Message::Offer { trees, .. } | Message::Trees(trees)) = Message::decode(bytes) else { return };
     for list in trees.iter().map(|tree| &tree.list.0) {
-        for name in list.keys().map(Path::new) {
+        for name in list.keys().filter(|name| *name != ".").map(Path::new) {
             assert!(
                 name.file_name().is_some() && name.components().all(|it| matches!(it, Component::Normal(_))),
                 "{name:?}"

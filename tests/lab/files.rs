@@ -152,8 +152,79 @@ fn failure_on_the_pusher_restores_all_hosts_and_keeps_its_edits() {
 
         assert!(has(&lab.nodes[0], "v2") && has(&lab.nodes[1], "v1"));
         lab.until("both serve the last push", |lab| served(lab, 1) == "v1" && served(lab, 2) == "v1");
+        // The checks look for new workers every 2 s, and report 2 s later.
+        std::thread::sleep(std::time::Duration::from_secs(5));
+        assert!(!lab.nodes[0].must(&["sites"]).contains("behind"));
+
         write_site(&lab.nodes[0], "return 200 v3;");
         ends(&lab, 1, "files push", 0, "1 changed");
+    });
+}
+
+#[test]
+fn edit_in_another_path_that_fails_at_a_push_is_not_left_loaded() {
+    in_parallel(|| {
+        let lab = Lab::form_with(&THREE[..2], VIP, |node| {
+            prepare(node);
+            fs::create_dir(shared(node).join("sites")).unwrap();
+            fs::write(
+                shared(node).join("a.site"),
+                "server { listen 80; include shared/sites/*; return 200 v1; }",
+            )
+            .unwrap();
+        });
+        for node in &lab.nodes {
+            node.must(&["files", "trust", "lb1", "lb2", "--path", "/mnt/sites", "--path", "/mnt/keys"]);
+        }
+        lab.nodes[0].must(&["files", "push"]);
+
+        fs::write(shared(&lab.nodes[1]).join("sites/edit"), "return 503;").unwrap();
+        fs::create_dir(shared(&lab.nodes[0]).join("keys")).unwrap();
+        ends(&lab, 1, "files push /mnt/keys", 1, "lb2  *:80 now answers 503, before 200; restored");
+        assert_eq!(served(&lab, 2), "v1");
+        assert!(shared(&lab.nodes[1]).join("sites/edit").exists());
+    });
+}
+
+#[test]
+fn file_that_cannot_be_replaced_leaves_the_old_version() {
+    in_parallel(|| {
+        let mut lab = sharing(2);
+        fs::write(shared(&lab.nodes[0]).join("old"), "").unwrap();
+        lab.nodes[0].must(&["files", "push"]);
+        let mount = format!("--bind {PATH}/a.site {PATH}/a.site && exec");
+        lab.node(2).wrapper[4] = lab.nodes[1].wrapper[4].replace("exec", &format!("mount {mount}"));
+        lab.node(2).restart();
+        lab.until_ok(1..=2);
+
+        fs::remove_file(shared(&lab.nodes[0]).join("old")).unwrap();
+        write_site(&lab.nodes[0], "return 200 v2;");
+        ends(
+            &lab,
+            1,
+            "files push",
+            1,
+            "lb2  cannot write /mnt/a.site: Device or resource busy (os error 16); restored",
+        );
+        assert!(shared(&lab.nodes[1]).join("old").exists());
+    });
+}
+
+#[test]
+fn new_host_is_not_asked_for_sites_that_it_never_had() {
+    in_parallel(|| {
+        let lab = Lab::form_with(THREE, VIP, prepare);
+        for node in &lab.nodes[..2] {
+            trust(node, &["lb1", "lb2"]);
+            fs::write(shared(node).join("0.site"), "server { listen 80; server_name api.test; return 401; }")
+                .unwrap();
+            node.nginx.reload();
+        }
+        lab.until("both have loaded it", |lab| served(lab, 1).is_empty() && served(lab, 2).is_empty());
+        lab.nodes[0].must(&["files", "push"]);
+
+        lab.nodes.iter().for_each(|node| trust(node, &["lb1", "lb2", "lb3"]));
+        ends(&lab, 1, "files push --overwrite", 0, "lb3  tested, reloaded");
     });
 }
 
@@ -214,7 +285,7 @@ fn host_that_was_off_catches_up_before_it_gets_the_vip() {
 
         fs::write(key(&lab.nodes[0]), "edited").unwrap();
         lab.node(1).start();
-        until_reported(&lab, "lb1 cannot catch up with the files of lb3: it has edits of its own: /mnt/key");
+        until_reported(&lab, "lb1 cannot catch up with the files of lb2: it has edits of its own: /mnt/key");
         ends(&lab, 1, "sites", 0, "lb1 is behind lb2, lb3");
         ends(&lab, 1, "files push", 1, "lb2  has a version of /mnt that the other host lacks: /mnt/key");
         assert_eq!(lab.vip_status(1)["owner"], "lb2");
@@ -224,7 +295,7 @@ fn host_that_was_off_catches_up_before_it_gets_the_vip() {
         lab.node(1).start();
         lab.until_owned_by(1);
         assert_eq!(fs::read_to_string(key(&lab.nodes[0])).unwrap(), "renewed");
-        ends(&lab, 1, "events", 0, "caught up with lb3: /mnt: 1 added");
+        ends(&lab, 1, "events", 0, "caught up with lb2: /mnt: 1 added");
         lab.until_ok(1..=3);
     });
 }

@@ -13,6 +13,7 @@ use crate::io::locked;
 use futures::future::join_all;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::{NodeId, Role};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,24 +38,32 @@ struct Source {
 struct Stuck {
     source: Source,
     problem: Problem,
-    since: Instant,
+    retry_at: Instant,
+}
+
+impl Stuck {
+    fn new(files: &SharedFiles, source: Source, why: &str, pause: Duration) -> Stuck {
+        let problem = ProblemKind::FilesOutdated { node: &files.node.name, ahead: &source.name, why }.into();
+        Stuck { source, problem, retry_at: Instant::now() + pause }
+    }
 }
 
 pub(super) async fn run(files: &SharedFiles) {
     let mut stuck = None;
     let mut paths = None;
     loop {
-        // At the start, and when the configuration has other paths.
         let configured = files.files().map(|it| it.paths).unwrap_or_default();
         let mut problems = Vec::new();
-        if paths.as_ref() != Some(&configured) {
-            let _turn = files.turn.lock().await;
-            match async { files.recover().await.and(files.publish().await) }.await {
-                Ok(_) => paths = Some(configured.clone()),
-                Err(error) => {
-                    problems.push(ProblemKind::FilesBroken { node: &files.node.name, error: &error }.into())
-                }
+        if let Ok(_turn) = files.turn.try_lock() {
+            let mut result = files.recover().await;
+            if result.is_ok() && paths.as_ref() != Some(&configured) {
+                result = files.publish().await.map(|_| paths = Some(configured.clone()));
             }
+            problems.extend(
+                result
+                    .err()
+                    .map(|error| ProblemKind::FilesBroken { node: &files.node.name, error: &error }.into()),
+            );
         }
 
         let hosts = trusted_hosts(files, &mut problems);
@@ -102,18 +111,21 @@ async fn round(files: &SharedFiles, hosts: Vec<(NodeId, String)>, stuck: Option<
     }
 
     sources.retain(|source| !source.heads.is_empty());
-    let source = sources
-        .into_iter()
-        .max_by_key(|it| it.heads.values().fold(0, |sum, head| head.0.saturating_add(sum)))?;
-    if stuck.as_ref().is_some_and(|it| it.source == source && it.since.elapsed() < RETRY_INTERVAL) {
+    sources.sort_by_key(|it| Reverse(it.heads.values().fold(0, |sum, head| head.0.saturating_add(sum))));
+    if stuck.as_ref().is_some_and(|it| {
+        sources.contains(&it.source) && it.source.heads == sources[0].heads && Instant::now() < it.retry_at
+    }) {
         return stuck;
     }
 
-    // The next round repeats what a lost connection has interrupted.
-    let Ok(obstacle) = catch_up(files, &source, &own).await else { return stuck };
-    let problem =
-        ProblemKind::FilesOutdated { node: &files.node.name, ahead: &source.name, why: &obstacle? }.into();
-    Some(Stuck { source, problem, since: Instant::now() })
+    let mut unread = None;
+    for source in sources {
+        match catch_up(files, &source, &own).await {
+            Ok(obstacle) => return obstacle.map(|why| Stuck::new(files, source, &why, RETRY_INTERVAL)),
+            Err(why) => unread = Some(Stuck::new(files, source, &why, Duration::ZERO)),
+        }
+    }
+    unread
 }
 
 async fn ask_for_heads(files: &SharedFiles, node: NodeId, name: String) -> Option<Source> {
@@ -123,7 +135,7 @@ async fn ask_for_heads(files: &SharedFiles, node: NodeId, name: String) -> Optio
     }
 }
 
-/// Installs all of the source's versions that it can. Returns why it has left one out.
+/// Installs all of the source's versions that it can. Returns why it has left one out. An error means that the source could not be read.
 async fn catch_up(files: &SharedFiles, source: &Source, own: &Versions) -> Result<Option<String>, String> {
     let (paths, new): (Vec<PathBuf>, Vec<PathBuf>) =
         source.heads.keys().cloned().partition(|path| own.contains_key(path));
@@ -135,7 +147,7 @@ async fn catch_up(files: &SharedFiles, source: &Source, own: &Versions) -> Resul
         return Ok(Some(why));
     }
 
-    // An edit of nginx's files must not keep a renewed certificate out.
+    // Each path on its own, so that an edit of nginx's files keeps no renewed certificate out.
     let mut channel = files.open(source.node, &source.name).await?;
     let (mut trees, mut present) = (Vec::new(), Vec::new());
     for tree in reader::fetch_lists(&mut channel, &paths, false).await? {

@@ -109,6 +109,8 @@ fn name_some<'a>(path: &Path, names: impl IntoIterator<Item = &'a str>) -> Strin
 pub(super) struct Installation {
     nginx: Reloader,
     state_dir: PathBuf,
+    /// All of `files.paths`.
+    shared: Vec<PathBuf>,
     purpose: Purpose,
     changes: Arc<[Change]>,
     before: Versions,
@@ -139,7 +141,16 @@ impl Installation {
         let (nginx, state_dir) = (files.nginx(), files.node.state_dir.clone());
         let dir = state_dir.clone();
         let before = blocking(move || store::versions(&dir)).await?;
-        Ok(Installation { nginx, state_dir, purpose, changes: changes.into(), before, after, loaded: None })
+        Ok(Installation {
+            nginx,
+            state_dir,
+            shared: files.files()?.paths,
+            purpose,
+            changes: changes.into(),
+            before,
+            after,
+            loaded: None,
+        })
     }
 
     /// Whether the disk or nginx gets other files than it has.
@@ -224,41 +235,49 @@ impl Installation {
         let _ = blocking(move || Store::lock(&self.state_dir).map(|store| store.tidy())).await;
     }
 
+    /// Edits that were never pushed make way for a moment, because they may be what has failed.
     async fn load_earlier_files(&self, store: &Arc<Mutex<Store>>) -> Result<(), String> {
         let Some(tested) = &self.loaded else { return Ok(()) };
-        if self.purpose != Purpose::Own {
-            return self.nginx.reload(tested).await.map(drop);
+        if self.purpose == Purpose::Own && self.after.keys().any(|path| !self.before.contains_key(path)) {
+            return Err("there is no earlier push, so repair the files and reload nginx".into());
         }
 
-        // The operator's edits only make way for a moment.
-        let (state_dir, paths) = (self.state_dir.clone(), Vec::from_iter(self.after.keys().cloned()));
-        let made_way = with(store, move |store| {
-            let mut changes = Vec::new();
-            for path in paths {
-                let last = store
-                    .versions()
-                    .get(&path)
-                    .ok_or("there is no earlier push, so repair the files and reload nginx")?;
-                changes.push(Change {
-                    before: disk::read(&path)?,
-                    after: store::tree_of(&state_dir, Some(last))?,
-                    path,
-                });
-            }
-            store.begin(&changes, Purpose::Own)
+        let mut last = self.before.clone();
+        last.retain(|path, _| {
+            self.shared.contains(path) && (self.purpose == Purpose::Own || !self.after.contains_key(path))
         });
+        let state_dir = self.state_dir.clone();
         let reloaded = async {
-            made_way.await.map(drop)?;
-            self.nginx.reload(tested).await
-        }
-        .await;
-        with(store, Store::roll_back).await.and(reloaded.map(drop))
+            let has_edits = with(store, move |store| make_way(store, &state_dir, last)).await?;
+            self.nginx.reload(tested).await?;
+            if has_edits {
+                tokio::time::sleep(tested.reading_time()).await;
+            }
+            Ok(())
+        };
+        reloaded.await.and(with(store, Store::roll_back).await)
     }
 
     async fn lock(&self) -> Result<Arc<Mutex<Store>>, String> {
         let state_dir = self.state_dir.clone();
         blocking(move || Store::lock(&state_dir).map(|store| Arc::new(Mutex::new(store)))).await
     }
+}
+
+/// Writes the files of these versions, until [`Store::roll_back`]. Returns true if that has changed any.
+fn make_way(store: &mut Store, state_dir: &Path, versions: Versions) -> Result<bool, String> {
+    let mut changes = Vec::new();
+    for (path, version) in versions {
+        changes.push(Change {
+            before: disk::read(&path)?,
+            after: store::tree_of(state_dir, Some(&version))?,
+            path,
+        });
+    }
+
+    changes.retain(|it| it.before.list != it.after.list);
+    store.begin(&changes, Purpose::Own)?;
+    Ok(!changes.is_empty())
 }
 
 async fn with<T: Send + 'static>(

@@ -57,6 +57,7 @@ pub(super) struct SharedFiles {
 struct Settings {
     files: Option<Files>,
     nginx: Reloader,
+    lease: Duration,
     /// Why this node could not share files, whatever its configuration says about them.
     obstacle: Option<&'static str>,
 }
@@ -72,7 +73,12 @@ impl Settings {
         } else {
             None
         };
-        Settings { files: config.files.clone(), nginx: Reloader::new(config), obstacle }
+        Settings {
+            files: config.files.clone(),
+            nginx: Reloader::new(config),
+            lease: config.cluster.timers.lease,
+            obstacle,
+        }
     }
 }
 

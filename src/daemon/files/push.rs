@@ -17,15 +17,17 @@ use crate::io::locked;
 use futures::future::join_all;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{MemberState, Snapshot};
+use haclusterd_proto::document::Member;
 use haclusterd_proto::files::{PathChanges, PushOptions, PushReport, PushResult, Step, StepState};
 use haclusterd_proto::member::line;
 use haclusterd_proto::sites::MAX_NAME;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const UNCHANGED: &str = "nothing has changed";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A host that takes part.
 struct Host {
@@ -124,26 +126,38 @@ impl Push {
                 self.step_down(name);
             } else {
                 begins.push(async move {
-                    let mut channel = files.open(member.node(), name).await.map_err(|why| (name, why))?;
-                    let answer = channel.ask(&Message::Begin).await.map_err(|why| (name, why))?;
-                    Host::new(name, channel, answer).map_err(|why| (name, why))
+                    let mut channel = files.open(member.node(), name).await.map_err(|why| (member, why))?;
+                    let answer = channel.ask(&Message::Begin).await.map_err(|why| (member, why))?;
+                    Host::new(name, channel, answer).map_err(|why| (member, why))
                 });
             }
         }
 
         let begun = join_all(begins).await;
-        let (snapshot, mut hosts, mut is_refused) = (self.snapshot().await?, Vec::new(), false);
+        let (mut hosts, mut is_refused) = (Vec::new(), false);
         for host in begun {
             match host {
                 Ok(host) => hosts.push(host),
-                Err((name, _)) if state_of(&snapshot, name) != MemberState::Alive => self.step_down(name),
-                Err((name, why)) => {
-                    self.step(name, StepState::Refused, &why);
+                Err((member, _)) if self.has_just_failed(member).await? => self.step_down(&member.name),
+                Err((member, why)) => {
+                    self.step(&member.name, StepState::Refused, &why);
                     is_refused = true;
                 }
             }
         }
         if is_refused { Err(UNCHANGED.into()) } else { Ok(hosts) }
+    }
+
+    /// Whether a member that has not taken part is down. One that has stopped a moment ago still counts as alive for a lease.
+    async fn has_just_failed(&self, member: &Member) -> Result<bool, String> {
+        let end = Instant::now() + locked(&self.files.settings).lease;
+        while state_of(&self.snapshot().await?, &member.name) == MemberState::Alive {
+            if Instant::now() >= end || self.files.node.transport.level(member.node()).is_some() {
+                return Ok(false);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(true)
     }
 
     /// `hosts`: this one comes first.
@@ -234,7 +248,7 @@ impl Push {
             // If this fails, the host says why, or is lost.
             let _ = host.channel.send_contents(&host.wanted, &offer.contents).await;
 
-            let (why, advice, is_lost) = match host.channel.receive().await {
+            let (why, mut advice, is_lost) = match host.channel.receive().await {
                 Ok(Message::Done(text)) => {
                     self.step(&host.name, StepState::Done, &text);
                     done.push(host);
@@ -249,6 +263,9 @@ impl Push {
             let is_restored = self.undo(&mut done).await;
             if is_lost || !is_restored {
                 self.supersede(offer.reverts).await?;
+                if self.options.overwrite {
+                    advice = "; a host that was not restored may bring it back, so push working files with --overwrite";
+                }
             }
             let edits = if self.options.undo {
                 String::new()

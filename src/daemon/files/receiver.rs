@@ -47,9 +47,11 @@ async fn converse(files: &SharedFiles, channel: &mut Channel, pusher: Pusher<'_>
     let versions = files.publish().await?;
     let nginx = files.nginx();
     nginx.find().await?;
-    let sites = nginx.test().await.map(|tested| labels(&tested.info));
+    let is_new = versions.is_empty();
+    let own_sites = nginx.test().await.map(|tested| labels(&tested.info));
 
-    let (trees, overwrite) = match channel.ask(&Message::Ready { versions, sites }).await? {
+    let (trees, overwrite) = match channel.ask(&Message::Ready { versions, sites: own_sites.clone() }).await?
+    {
         Message::Offer { trees, overwrite } => (trees, overwrite),
         other => return Err(other.into_refusal().into()),
     };
@@ -61,10 +63,14 @@ async fn converse(files: &SharedFiles, channel: &mut Channel, pusher: Pusher<'_>
     let present = install::check(files, &trees, purpose).await?;
     let mut contents: Contents = present.into_iter().flat_map(|tree| tree.contents).collect();
 
-    let sites = match channel.ask(&Message::Wants(channel::wanted(&trees, &contents))).await? {
+    let mut sites = match channel.ask(&Message::Wants(channel::wanted(&trees, &contents))).await? {
         Message::Install { sites } => sites,
         other => return Err(other.into_refusal().into()),
     };
+    if let (Some(sites), Ok(own), false) = (&mut sites, &own_sites, purpose == Purpose::Own) {
+        // The default server has answered for all others, and a new host only had that of its package.
+        sites.retain(|site| own.contains(site) && !(is_new && site.starts_with("*:")));
+    }
     channel.receive_contents(&trees, &mut contents).await?;
     // The earlier hosts may have taken minutes.
     let name = if let Pusher::Other(name, key) = pusher {

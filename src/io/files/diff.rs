@@ -1,6 +1,6 @@
 //! Shows an operator how two trees differ.
 
-use super::tree::{Entry, Kind, Tree};
+use super::tree::{Entry, Kind, TOP, Tree};
 use similar::TextDiff;
 use std::fmt::Write;
 use std::path::Path;
@@ -60,6 +60,7 @@ fn contents<'a>(tree: &'a Tree, name: &str) -> &'a [u8] {
 
 /// Whether others cannot read the file, or cannot enter a directory above it, such as certbot's `archive/`.
 fn is_private(tree: &Tree, name: &str) -> bool {
-    let mut directories = name.match_indices('/').filter_map(|(at, _)| tree.list.0.get(&name[..at]));
+    let mut directories =
+        name.match_indices('/').map(|(at, _)| &name[..at]).chain([TOP]).filter_map(|it| tree.list.0.get(it));
     tree.list.0.get(name).is_some_and(|it| it.mode & 0o044 == 0) || directories.any(|it| it.mode & 0o011 == 0)
 }

@@ -4,7 +4,7 @@
 //! them cannot lead root elsewhere. `openat2` would do that in one call, but the unit's `RestrictSUIDSGID=` forbids it.
 
 use super::cannot;
-use super::tree::{self, Digest, Entry, Kind, List, MAX_BYTES, MAX_ENTRIES, MODE_BITS, TEMPORARY, Tree};
+use super::tree::{self, Digest, Entry, Kind, List, MAX_BYTES, MAX_ENTRIES, MODE_BITS, TEMPORARY, TOP, Tree};
 use nix::unistd::{Group, User};
 use rustix::fs::{self as sys, AtFlags, FileType, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
@@ -25,7 +25,7 @@ const RESERVE: u64 = 1 << 20;
 pub(crate) fn read(root: &Path) -> Result<Tree, String> {
     let mut reader = Reader::new(root);
     match sys::open(root, DIRECTORY, Mode::empty()) {
-        Ok(dir) => reader.add_all(&dir, "")?,
+        Ok(dir) => reader.add(&dir, TOP, TOP).and_then(|_| reader.add_all(&dir, ""))?,
         Err(Errno::NOENT) => {}
         Err(error) => return Err(cannot("read", root)(error)),
     }
@@ -165,23 +165,27 @@ pub(crate) fn check_room(dir: &Path, bytes: u64) -> Result<(), String> {
     Ok(())
 }
 
-/// Copies those of these files and links into `copies` that neither list has as they are now. Returns true if there were any.
-pub(super) fn save_edits(
-    root: &Path,
-    names: &BTreeSet<&str>,
-    known: [&List; 2],
-    copies: &Path,
-) -> Result<bool, String> {
-    let Ok(top) = sys::open(root, DIRECTORY, Mode::empty()) else { return Ok(false) };
+/// Reads only these names.
+pub(super) fn read_some(root: &Path, names: &BTreeSet<&str>) -> Result<Tree, String> {
+    let Ok(top) = sys::open(root, DIRECTORY, Mode::empty()) else { return Ok(Tree::default()) };
     let mut reader = Reader::new(root);
     for name in names {
         if let Ok((dir, last)) = parent(&top, name) {
             reader.add(&dir, last, name)?;
         }
     }
+    Ok(reader.tree)
+}
 
+/// Copies those files and links of `present` into `copies` that neither list has. Returns true if there were any.
+pub(super) fn save_edits(
+    root: &Path,
+    present: &Tree,
+    known: [&List; 2],
+    copies: &Path,
+) -> Result<bool, String> {
     let mut has_copies = false;
-    for (name, Entry { kind, .. }) in &reader.tree.list.0 {
+    for (name, Entry { kind, .. }) in &present.list.0 {
         let is_known = known.iter().any(|list| list.0.get(name).is_some_and(|it| it.kind == *kind));
         if is_known || *kind == Kind::Directory {
             continue;
@@ -192,7 +196,7 @@ pub(super) fn save_edits(
         DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(cannot("create", dir))?;
         let (top, last) =
             (File::open(dir).map_err(cannot("open", dir))?, name.rsplit('/').next().unwrap_or(name));
-        create(&top.into(), last, kind, 0o600, &reader.tree).map_err(cannot("write", &copy))?;
+        create(&top.into(), last, kind, 0o600, present).map_err(cannot("write", &copy))?;
         has_copies = true;
     }
 
@@ -206,6 +210,7 @@ pub(super) fn save_edits(
 ///
 /// Single files are renamed. If whole directories were swapped, an open shell would edit the old ones.
 pub(super) fn write(root: &Path, names: &BTreeSet<&str>, tree: &Tree) -> Result<(), String> {
+    let _ = fs::remove_file(root.join(TEMPORARY));
     if names.is_empty() {
         return Ok(());
     }
@@ -213,9 +218,8 @@ pub(super) fn write(root: &Path, names: &BTreeSet<&str>, tree: &Tree) -> Result<
     let owners = owners(root, &tree.list)?;
     DirBuilder::new().recursive(true).mode(0o755).create(root).map_err(cannot("create", root))?;
     let top = sys::open(root, DIRECTORY, Mode::empty()).map_err(cannot("open", root))?;
-    let _ = sys::unlinkat(&top, TEMPORARY, AtFlags::empty());
 
-    for name in names.iter().rev() {
+    for name in names.iter().rev().filter(|name| **name != TOP) {
         clear(&top, name, tree.list.0.get(*name)).map_err(cannot("remove", &root.join(name)))?;
     }
     for name in names {

@@ -154,10 +154,6 @@ impl Store {
         Ok(Store { state: load_state(&dir)?, dir, _lock: lock })
     }
 
-    pub(crate) fn versions(&self) -> &Versions {
-        &self.state.versions
-    }
-
     /// Writes the journal, and the files. Returns the directory with copies of the edits that they have replaced, if there were any.
     pub(crate) fn begin(&mut self, changes: &[Change], purpose: Purpose) -> Result<Option<PathBuf>, String> {
         self.arm(changes, self.state.versions.clone(), purpose)?;
@@ -166,7 +162,8 @@ impl Store {
         for Change { path, before, after } in changes {
             let names = before.list.differences(&after.list);
             let expendable = if purpose == Purpose::Overwrite { &after.list } else { &before.list };
-            has_copies |= disk::save_edits(path, &names, [expendable, &after.list], &copies)?;
+            has_copies |=
+                disk::save_edits(path, &disk::read_some(path, &names)?, [expendable, &after.list], &copies)?;
             disk::write(path, &names, after)?;
         }
         Ok(has_copies.then_some(copies))
@@ -205,14 +202,18 @@ impl Store {
         let copies = self.new_copies();
         for (path, before, after) in &self.state.journal {
             let (before, after) = (required_tree(&self.dir, before)?, required_tree(&self.dir, after)?.list);
-            let names = before.list.differences(&after);
-            if disk::save_edits(path, &names, [&before.list, &after], &copies)? {
+            let mut names = before.list.differences(&after);
+            let present = disk::read_some(path, &names)?;
+            if disk::save_edits(path, &present, [&before.list, &after], &copies)? {
                 tracing::warn!(
                     "files in {} have changed meanwhile; copies are in {}",
                     path.display(),
                     copies.display()
                 );
             }
+
+            // A file that could not be changed would fail again.
+            names.retain(|name| present.list.0.get(*name) != before.list.0.get(*name));
             disk::write(path, &names, &before)?;
         }
         self.commit(Versions::new())

@@ -81,6 +81,7 @@ fn files_links_directories_and_modes_arrive_but_no_setuid_bit() {
     let (source, host) = (Host::with(NEW), Host::with(OLD));
     source.set_mode("dir", 0o4750);
     source.set_mode("to-dir", 0o700);
+    source.set_mode(".", 0o700);
 
     assert_eq!(host.store().begin(&host.change_to(source.tree()), Purpose::Install), Ok(None));
     assert_eq!(host.tree().list, source.tree().list);
@@ -92,7 +93,7 @@ fn files_links_directories_and_modes_arrive_but_no_setuid_bit() {
 fn files_of_the_host_are_neither_sent_nor_removed() {
     let host =
         Host::with(&["local/", "local/a=1", "modules-enabled/", ".certbot.lock=", "dir/", "dir/local=2"]);
-    assert_eq!(Vec::from_iter(host.tree().list.0.into_keys()), ["dir", "dir/local"]);
+    assert_eq!(Vec::from_iter(host.tree().list.0.into_keys()), [".", "dir", "dir/local"]);
 
     host.store().begin(&host.change_to(Tree::default()), Purpose::Install).unwrap();
     assert!(host.root.join("local/a").exists() && !host.root.join("dir").exists());
@@ -175,6 +176,8 @@ fn name_that_leaves_the_path_is_refused() {
     let link = || entry(Kind::Link { target: "/etc".into() });
     for (name, is_accepted) in [
         ("dir/a", true),
+        (".", false),
+        ("./a", false),
         ("../a", false),
         ("/a", false),
         ("dir/../../a", false),
@@ -242,7 +245,9 @@ fn diff_shows_no_private_contents_and_no_control_characters() {
     let tree = |text: &str| {
         let files = ["site", "key", "archive/old"].map(|name| format!("{name}={name} {text}\x1b\n"));
         let host = Host::with(&["archive/", &files[0], &files[1], &files[2]]);
-        for (name, mode) in [("site", 0o644), ("key", 0o600), ("archive", 0o700), ("archive/old", 0o644)] {
+        for (name, mode) in
+            [(".", 0o755), ("site", 0o644), ("key", 0o600), ("archive", 0o700), ("archive/old", 0o644)]
+        {
             host.set_mode(name, mode);
         }
         host.tree()

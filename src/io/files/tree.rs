@@ -14,6 +14,8 @@ pub(crate) const MAX_ENTRIES: usize = 20_000;
 const MAX_NAME: usize = 1024;
 /// The bits of a mode that are copied. So no file becomes setuid.
 pub(super) const MODE_BITS: u32 = 0o777;
+/// The name of the path itself. Its mode may be all that protects a key.
+pub(super) const TOP: &str = ".";
 /// A new file has this name, at the top of its path, until it is complete.
 pub(super) const TEMPORARY: &str = ".haclusterd-new";
 
@@ -99,7 +101,8 @@ impl List {
         }
 
         for (name, entry) in &self.0 {
-            let is_plain = name.split('/').all(|part| !["", ".", ".."].contains(&part));
+            let is_plain = name.split('/').all(|part| !["", ".", ".."].contains(&part))
+                || (name == TOP && entry.kind == Kind::Directory);
             // Otherwise, a link could lead elsewhere.
             let is_in_directory = name
                 .rsplit_once('/')

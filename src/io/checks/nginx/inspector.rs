@@ -26,6 +26,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause between attempts to read a configuration grows to this. Each attempt can add a line to the error log.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Notified when the daemon has reloaded nginx. The files must be read at once, because the next edit would count as loaded.
+pub(super) static RELOADED: Notify = Notify::const_new();
+
 /// An nginx and its configuration.
 pub(super) struct NginxState {
     /// The master, or why none was found.
@@ -175,7 +178,11 @@ impl Inspector {
             {
                 return;
             }
-            let _ = timeout(WORKERS_INTERVAL, self.part_failed.notified()).await;
+            tokio::select! {
+                () = self.part_failed.notified() => {}
+                () = RELOADED.notified() => {}
+                () = tokio::time::sleep(WORKERS_INTERVAL) => {}
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests and reloads nginx after its files have changed.
 
 use super::conf::{self, NginxInfo};
+use super::inspector::RELOADED;
 use super::running::{self, Finder, Place};
 use super::{READ_TIMEOUT, processes};
 use crate::config::{Config, Kind, Vip};
@@ -31,6 +32,13 @@ pub(crate) struct Reloader {
 pub(crate) struct Tested {
     pub info: NginxInfo,
     took: Duration,
+}
+
+impl Tested {
+    /// How long the check of nginx needs to read the files after a reload.
+    pub(crate) fn reading_time(&self) -> Duration {
+        Duration::from_secs(1) + self.took
+    }
 }
 
 impl Reloader {
@@ -90,6 +98,7 @@ impl Reloader {
             let looked = spawn_blocking(move || (reload.is_done(), reload)).await;
             let (is_done, same) = looked.map_err(|error| error.to_string())?;
             if is_done? {
+                RELOADED.notify_waiters();
                 return Ok(true);
             }
             reload = same;

@@ -1,10 +1,13 @@
 # The keys come from the hosts themselves, so no voter can give a trusted name another one.
 # A host that has not joined yet has none. site.yml runs the role again once all have joined.
 - name: Read the keys of the hosts that share files
-  ansible.builtin.command: haclusterd files key
+  ansible.builtin.command:
+    cmd: haclusterd files key
+    removes: /var/lib/haclusterd/identity.pem
   delegate_to: "{{ item }}"
   loop: "{{ haclusterd_files_hosts | reject('==', inventory_hostname) }}"
   register: haclusterd_files_keys
   changed_when: false
-  failed_when: false
+  # Any other failure would silently end the trust in that host. Release 0.6.0 lacks the command, and exits with 2.
+  failed_when: haclusterd_files_keys.rc not in [0, 2]
   check_mode: false
