@@ -149,6 +149,8 @@ pub struct Alerter {
     /// When the situation has last changed or a VIP has moved, and how often since the last alert.
     changed_at: Instant,
     changes: usize,
+    /// When the state has last changed.
+    state_since: Instant,
     /// Since when the receiver lacks something. `None`: it does not.
     news_since: Option<Instant>,
     /// Since when an all-clear waits for results. `None`: none does.
@@ -170,6 +172,7 @@ impl Alerter {
             moves: BTreeSet::new(),
             changed_at: now,
             changes: 0,
+            state_since: now,
             news_since: None,
             unproven_since: None,
             retry: None,
@@ -193,6 +196,9 @@ impl Alerter {
         if situation != self.situation || !moves.is_empty() {
             self.changed_at = now;
             self.changes += 1;
+        }
+        if situation.state != self.situation.state {
+            self.state_since = now;
         }
         self.is_told =
             (self.is_told && situation == self.situation) || !situation.is_news_after(&self.told.situation);
@@ -260,6 +266,11 @@ impl Alerter {
         if now < at + RANK_DELAY * rank || self.retry.is_some_and(|(retry_at, _)| now < retry_at) {
             return None;
         }
+        // An alert that is due for another cause must not report the moment of a failover as an outage.
+        if self.situation.state == State::Down && now < self.state_since + QUIET_TIME {
+            return None;
+        }
+
         let is_flapping = if self.told.is_flapping {
             now.since(self.changed_at) < FLAPPING_QUIET_TIME
         } else {

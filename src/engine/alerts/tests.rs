@@ -149,3 +149,19 @@ fn move_that_turns_out_to_be_planned_is_no_alert() {
     pair.run(&ok(), 30);
     assert_eq!(pair.states(), []);
 }
+
+#[test]
+fn failover_is_no_outage_even_if_an_alert_is_due_at_that_moment() {
+    for is_second_node in [false, true] {
+        let mut pair = Pair::new();
+        pair.can_deliver[0] = !is_second_node;
+        for weight in 0..30 {
+            pair.run(&degraded(&[("lb1", weight)]), 1);
+            pair.run(&Situation::new(State::Down, [("web", 0)]), 2);
+        }
+        assert!(!pair.sent.is_empty() && !pair.states().contains(&State::Down), "{:?}", pair.states());
+
+        pair.run(&Situation::new(State::Down, [("web", 0)]), 120);
+        assert_eq!(pair.states().last(), Some(&State::Down));
+    }
+}
