@@ -95,6 +95,12 @@ impl Problem {
         self.code == Problem::from(ProblemKind::Removed).code
     }
 
+    /// Whether this is [`ProblemKind::NoCarrier`].
+    #[must_use]
+    pub(crate) fn is_lost_carrier(&self) -> bool {
+        self.code == Problem::from(ProblemKind::NoCarrier { node: "", interface: "" }).code
+    }
+
     /// Whether this is [`ProblemKind::TooOld`]. The other kinds with its code have an instance.
     #[must_use]
     pub(crate) fn is_refusal(&self) -> bool {

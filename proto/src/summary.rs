@@ -122,7 +122,7 @@ impl Snapshot {
         );
         problems.extend(self.standby_problem());
         problems.extend(self.size_problem());
-        problems.extend(reported);
+        problems.extend(reported.into_iter().filter(|problem| !self.repeats_conflict(problem)));
         // Any other problem is the likely cause of these, and has a better remedy.
         if problems.is_empty() {
             problems.extend(self.redundancy_problem());
@@ -136,6 +136,13 @@ impl Snapshot {
         // A removed node takes the members for strangers, so its other remedies would harm the cluster.
         if problems.iter().any(Problem::is_removal) {
             problems.retain(Problem::is_removal);
+        }
+        // Without a carrier, all other nodes seem to have failed. Starting them would not help, and a recovery would harm.
+        if let Some(at) = problems.iter().position(Problem::is_lost_carrier) {
+            let cause = problems.remove(at);
+            problems.truncate(self.vips.len() - served);
+            problems.iter_mut().for_each(|outage| outage.fix = None);
+            problems.insert(0, cause);
         }
 
         let nodes = self.nodes();
@@ -151,6 +158,14 @@ impl Snapshot {
             self.members.iter().filter(|member| member.standby && member.state == MemberState::Alive);
         text.extend(in_standby.map(|member| format!(", {} in standby", member.name)));
         Summary { state, text, problems, cut_off }
+    }
+
+    /// Whether the problem only says what the problem of a VIP on two hosts does.
+    fn repeats_conflict(&self, problem: &Problem) -> bool {
+        self.vips.iter().filter(|vip| vip.state == VipState::Conflict).any(|vip| {
+            let same = Problem::from(ProblemKind::AddressInUse { vip: &vip.name, why: &vip.reason });
+            problem.code == same.code && problem.instance == same.instance
+        })
     }
 
     /// Whether a check counts for the VIP on its owner, or on any member if the owner is unknown. Without a check, nothing
@@ -414,13 +429,13 @@ impl Snapshot {
                 let option = if removal == Removal::PoweredOff { " --powered-off" } else { "" };
                 self.on_manager(&format!("haclusterd remove {node}{option}"))
             });
-            let remove = remove.as_deref();
+            let (remove, port) = (remove.as_deref(), member.address.port());
             let kind = match state {
                 _ if member.unreadable => ProblemKind::NoReadableAdverts { node },
                 _ if member.standby => ProblemKind::InMaintenance { node, start },
                 _ if member.stopped => ProblemKind::Stopped { node, start, remove },
-                MemberState::Suspect => ProblemKind::Suspect { node, start },
-                _ => ProblemKind::Failed { node, start, remove },
+                MemberState::Suspect => ProblemKind::Suspect { node, start, port },
+                _ => ProblemKind::Failed { node, start, port, remove },
             };
             return Some(Problem { age_ms: member.last_advert_ms, ..kind.into() });
         }

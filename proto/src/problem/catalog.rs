@@ -5,6 +5,7 @@
 //!
 //! - `subject`: the node or VIP that has the problem. Without it, that is the node that reports it.
 //! - `each`: the data that distinguishes several problems with this code and subject.
+//! - `means`: what the manual says instead of a text that is only its cause.
 //! - `text`: the arguments of `format!`.
 //! - `fix`: the remedy, unless the text has it.
 
@@ -20,6 +21,7 @@ macro_rules! catalog {
         $kind:ident $({ $($field:ident: $type:ty),+ })? = $code:literal, $scope:ident $(after $delay:literal ms)? {
             $(subject: $subject:ident;)?
             $(each: $($each:ident),+;)?
+            $(means: $means:literal;)?
             text: $text:literal $(, $argument:expr)*;
             $(fix: $fix:expr;)?
         }
@@ -43,6 +45,10 @@ macro_rules! catalog {
                 Problem::from(self).text
             }
         }
+
+        /// The codes that have a `means`, with that.
+        #[cfg(test)]
+        pub(super) const MEANINGS: &[(&str, &str)] = &[$($(($code, $means),)?)+];
 
         /// Each kind with placeholders as its data. The bits of `choices` decide its flags and options.
         #[cfg(test)]
@@ -162,10 +168,14 @@ catalog! {
     }
     AddressInUse { vip: &'a str, why: &'a str } = "address_in_use", Reporter {
         each: vip, why;
+        means: "Something else already has an address of the VIP. Remove it there, or choose another \
+                address.";
         text: "{vip}: {why}";
     }
     InterfaceUnusable { vip: &'a str, why: &'a str } = "interface_unusable", Reporter {
         each: vip, why;
+        means: "This node cannot use the interface of a VIP. Repair the interface, or correct the key \
+                `interface`.";
         text: "{vip}: {why}";
     }
     AddressRefused { node: &'a str, vip: &'a str, why: &'a str } = "address_refused", Reporter {
@@ -194,25 +204,33 @@ catalog! {
     /// `why`: how the adverts of another virtual router differ from this node's configuration.
     VrrpMismatch { why: &'a str } = "vrrp_mismatch", Reporter {
         each: why;
+        means: "The adverts of another virtual router differ from this node's configuration. Compare them \
+                with `haclusterd doctor --vrid`.";
         text: "{why}";
     }
 
     // Nodes. `start`: the command that starts a daemon. `remove`: the one that removes the node, if that is possible.
 
-    Failed { node: &'a str, start: &'a str, remove: Option<&'a str> } = "node_failed", Everywhere {
+    /// Its other problems would be the consequences of this one.
+    NoCarrier { node: &'a str, interface: &'a str } = "no_carrier", Everywhere {
+        subject: node;
+        text: "{node} reaches no other node, because its interface {interface} is down or has no carrier";
+        fix: format!("check its cable, and the switch or host at the other end: ip link show {interface}");
+    }
+    Failed { node: &'a str, start: &'a str, port: u16, remove: Option<&'a str> } = "node_failed", Everywhere {
         subject: node;
         text: "{node} has failed: no adverts are received from it";
-        fix: start_or_remove(node, start, remove);
+        fix: start_or_remove(node, &start_or_reach(start, port), remove);
     }
     Stopped { node: &'a str, start: &'a str, remove: Option<&'a str> } = "node_stopped", Everywhere {
         subject: node;
         text: "{node} was stopped";
         fix: start_or_remove(node, start, remove);
     }
-    Suspect { node: &'a str, start: &'a str } = "node_suspect", Everywhere {
+    Suspect { node: &'a str, start: &'a str, port: u16 } = "node_suspect", Everywhere {
         subject: node;
         text: "{node} is suspect: no adverts are received from it";
-        fix: start_or_remove(node, start, None);
+        fix: start_or_remove(node, &start_or_reach(start, port), None);
     }
     /// Its daemon may run. [`ProblemKind::Unreadable`] has the remedy.
     NoReadableAdverts { node: &'a str } = "node_failed", Everywhere {
@@ -407,6 +425,8 @@ catalog! {
     /// `refusal`: the answer that a command would get.
     Unchangeable { refusal: &'a str } = "cluster_unchangeable", Reporter {
         each: refusal;
+        means: "A command that changes the cluster would be refused. The text is that refusal, with its \
+                remedy.";
         text: "{refusal}";
     }
 
@@ -484,6 +504,8 @@ catalog! {
     /// `why`: the message about a part of the configuration that these nodes cannot use, such as a missing program.
     NotInForce { nodes: &'a str, why: &'a str } = "config_not_in_force", Everywhere {
         each: nodes, why;
+        means: "Nodes cannot use a part of the configuration. Add what the text names, such as a missing \
+                program.";
         text: "{nodes}: {why}";
     }
     /// `requirement`: a feature in use, and its level.
@@ -544,6 +566,7 @@ catalog! {
     /// `advice`: the warning of `haclusterd check` about a VIP that lacks `cloud`.
     CloudNotConfigured { advice: &'a str } = "cloud_not_configured", Reporter {
         each: advice;
+        means: "The host runs in a cloud, but a VIP lacks the key [`cloud`](keys.md#vip). Set it.";
         text: "{advice}";
     }
     CloudUnusable { node: &'a str, vip: &'a str, cloud: Cloud, error: &'a str } = "cloud_unusable", Subject {
@@ -566,6 +589,8 @@ catalog! {
 
     BalancerFails { error: &'a str } = "balancer_fails", Reporter {
         each: error;
+        means: "This node cannot set up the kernel's load balancer. See `haclusterd services` and \
+                [balancing.md](balancing.md).";
         text: "{error}";
     }
     ServiceRefused { service: &'a str, error: &'a str } = "balancer_fails", Reporter {
@@ -744,6 +769,10 @@ fn find_candidate(vip: &str, in_standby: Option<&str>) -> String {
         Some(node) => format!("haclusterd unstandby {node}"),
         None => format!("haclusterd explain {vip}"),
     }
+}
+
+fn start_or_reach(start: &str, port: u16) -> String {
+    format!("{start}; if it runs, check the network, and open UDP port {port}")
 }
 
 fn start_or_remove(node: &str, start: &str, remove: Option<&str>) -> String {

@@ -57,7 +57,7 @@ macro_rules! placeholders {
 }
 
 placeholders! {
-    u32, u64, u128, usize = NUMBER.into();
+    u16, u32, u64, u128, usize = NUMBER.into();
     Level = Level(1);
     Cloud = Cloud::Aws;
     IpAddr = [NUMBER; 4].into();
@@ -84,7 +84,13 @@ fn page_of_problems_is_current() {
                 .filter(|problem| problem.code == code)
                 .collect();
             text += &format!("\n### {code}\n\n");
+            let meaning = catalog::MEANINGS.iter().find(|(other, _)| *other == code);
+            text.extend(meaning.map(|(_, meaning)| format!("- {meaning}\n")));
             for wording in problems.iter().map(|problem| &problem.text).collect::<BTreeSet<_>>() {
+                if !wording.contains(char::is_lowercase) {
+                    assert!(meaning.is_some(), "{code} needs `means`, because its text is only {wording}");
+                    continue;
+                }
                 text += &format!("- {}\n", wording.replace('*', "\\*"));
                 let same = problems.iter().filter(|problem| problem.text == *wording);
                 for fix in same.filter_map(|problem| problem.fix.as_ref()).collect::<BTreeSet<_>>() {

@@ -394,7 +394,7 @@ mod tests {
             "\
 DEGRADED  1 of 1 VIPs served, 2 of 3 nodes alive
   for 41s: lb3 has failed: no adverts are received from it
-    fix: on lb3: systemctl start haclusterd; if it is lost for good: haclusterd remove lb3"
+    fix: on lb3: systemctl start haclusterd; if it runs, check the network, and open UDP port 7946; if it is lost for good: haclusterd remove lb3"
         );
     }
 
@@ -612,7 +612,7 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
         for (manager, end) in [
             ("lb1", "good: haclusterd remove lb3"),
             ("lb2", "on lb2: haclusterd remove lb3"),
-            ("lb3", "start haclusterd"),
+            ("lb3", "open UDP port 7946"),
         ] {
             let mut snapshot = Snapshot { health: None, ..sample::lb3_failed() };
             snapshot.cluster.managed_from = vec![manager.into()];

@@ -106,7 +106,7 @@ impl Keeper {
         let new = &self.newest.document;
         let is_new = |known: &Document, id| !known.changes.iter().any(|change| change.id == id);
         for change in new.changes.iter().filter(|change| is_new(old, change.id)) {
-            self.events.note(false, &format!("{}: {} (version {})", change.by, change.text, change.version));
+            self.events.note(false, &format!("{}: {}", change.by, change.text));
         }
         // After a restore of the voters, the stamps do not show that the histories differ.
         let oldest_listed = new.changes.first().map_or(u64::MAX, |change| change.version);
