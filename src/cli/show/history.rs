@@ -150,6 +150,18 @@ pub(super) fn render<'a>(
     table::render(&rows)
 }
 
+/// A line for each entry, for a narrow screen: without the year, and without columns that would push the cause out of sight.
+pub(super) fn render_briefly<'a>(entries: impl Iterator<Item = &'a Entry<'a>>, zone: &TimeZone) -> String {
+    let line = |entry: &Entry<'_>| {
+        let (unix_ms, text) = match entry {
+            Entry::Move(it) => (it.unix_ms, format!("{} to {}: {}", it.vip, it.to, it.cause)),
+            Entry::Outage(it) => (it.unix_ms, format!("{} {}", it.vip, describe_outage(it))),
+        };
+        format!("{}  {}\n", format_time(unix_ms, zone, "%b %d %T"), table::printable(&text))
+    };
+    entries.map(line).collect()
+}
+
 fn move_row(change: &OwnerChange, wide: bool, zone: &TimeZone) -> Vec<Cell> {
     let mut row: Vec<Cell> = vec![
         local_time(change.unix_ms, zone).into(),
@@ -171,14 +183,17 @@ fn outage_row(outage: &Outage, wide: bool, zone: &TimeZone) -> Vec<Cell> {
     if wide {
         row.extend([String::new().into(), (&outage.noted_by).into()]);
     }
+    row.push(describe_outage(outage).into());
+    row
+}
 
+fn describe_outage(outage: &Outage) -> String {
     let verdict = match outage.down_ms {
         Some(ms) => format!("DOWN for {}", gap(ms)),
         None if outage.cut_off => format!("UNKNOWN since then, {} is cut off", outage.noted_by),
         None => "DOWN since then".into(),
     };
-    row.push(format!("{verdict}: {}", outage.cause).into());
-    row
+    format!("{verdict}: {}", outage.cause)
 }
 
 /// More exact than other durations, because an outage is judged by it.
@@ -191,8 +206,12 @@ fn gap(ms: u64) -> String {
 }
 
 fn local_time(unix_ms: u64, zone: &TimeZone) -> String {
+    format_time(unix_ms, zone, "%F %T %Z")
+}
+
+fn format_time(unix_ms: u64, zone: &TimeZone, format: &str) -> String {
     let time = i64::try_from(unix_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
-    time.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone()).strftime("%F %T %Z").to_string()
+    time.unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone()).strftime(format).to_string()
 }
 
 #[cfg(test)]

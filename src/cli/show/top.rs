@@ -228,16 +228,17 @@ impl View {
         }
         let room = if self.details == Details::History { area.height } else { area.height / 2 };
         let entries = history::entries(&self.moves, &self.outages);
-        let text = history::render(entries.iter().rev().take(room.into()), false, &TimeZone::system());
-        let lines = u16::try_from(text.lines().count() + 1).unwrap_or(room);
-        let height = if self.details == Details::History { room } else { lines.min(room) };
-        let [moves, rest] = Layout::vertical([Constraint::Length(height), Constraint::Fill(1)]).areas(area);
-        // Only the whole history wraps its lines, so that a narrow screen still shows several moves.
-        if self.details == Details::History {
-            frame.render_widget(paragraph("History", text), moves);
+        let (newest, zone) = (entries.iter().rev().take(room.into()), TimeZone::system());
+        let (text, height) = if self.details == Details::History {
+            (history::render(newest, false, &zone), room)
         } else {
-            frame.render_widget(Paragraph::new(text).block(section("History")), moves);
-        }
+            let text = history::render_briefly(newest, &zone);
+            let width = usize::from(area.width.max(1));
+            let lines: usize = text.lines().map(|line| line.chars().count().div_ceil(width)).sum();
+            (text, u16::try_from(lines + 1).unwrap_or(room).min(room))
+        };
+        let [moves, rest] = Layout::vertical([Constraint::Length(height), Constraint::Fill(1)]).areas(area);
+        frame.render_widget(paragraph("History", text), moves);
         let event = |event: &haclusterd_proto::control::Event| {
             format!("{:>5}  {}\n", human::duration(event.age_ms), printable(&event.text))
         };
@@ -332,6 +333,8 @@ mod tests {
         ] {
             assert!(text.contains(part), "{text}");
         }
+        let cause = &sample::moves().pop().unwrap().cause;
+        assert!(cause.split(' ').all(|word| text.contains(word)), "{cause} is not in\n{text}");
         screen(1, 1);
     }
 }
