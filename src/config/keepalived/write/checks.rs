@@ -193,7 +193,7 @@ impl Doc<'_> {
             }
             self.key(key, i64::from(count.min(100)));
         }
-        if command.words.iter().any(|word| word.contains("nginx")) {
+        if names_nginx(&command.words) {
             let what = format!("{} checks nginx", tracker.name);
             let remedy = "haclusterd's own check of nginx notices more failures, and sooner; see docs/reference/keepalived.md";
             self.add(Kind::Note, &tracker.at, what, remedy);
@@ -261,4 +261,32 @@ fn is_kind(watch: &Watch, kind: TrackKind) -> bool {
             | (Watch::Process { .. }, TrackKind::Process)
             | (Watch::File { .. }, TrackKind::File)
     )
+}
+
+/// Whether a command is about nginx itself. A directory with that name, as in `/etc/nginx/maintenance`, says nothing.
+fn names_nginx(command: &[String]) -> bool {
+    let mut words = command.iter().flat_map(|word| word.split_whitespace());
+    words.next().and_then(|path| path.rsplit('/').next()).is_some_and(|program| program.contains("nginx"))
+        || words.any(|word| {
+            matches!(word, "nginx" | "nginx.service")
+                || word.ends_with("bin/nginx")
+                || word.ends_with("/nginx.pid")
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn path_with_nginx_in_it_is_no_check_of_nginx() {
+        let names = |line: &str| names_nginx(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
+        for line in ["/usr/bin/killall -0 nginx", "/etc/keepalived/check_nginx.sh", "pgrep -F /run/nginx.pid"]
+        {
+            assert!(names(line), "{line}");
+        }
+        for line in ["test ! -f /etc/nginx/maintenance", "/opt/nginx/check_redis.sh", "test -d /etc/nginx"] {
+            assert!(!names(line), "{line}");
+        }
+    }
 }
