@@ -18,8 +18,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Maximum size of a request in bytes. Most are one word; the limit protects the daemon's memory.
-const MAX_REQUEST: usize = 64 * 1024;
+/// Maximum size of a request in bytes. The longest ones have cluster settings as JSON; the limit protects the daemon's memory.
+const MAX_REQUEST: usize = 1024 * 1024;
 /// Maximum size of an answer in bytes, enough for about 4000 members with the longest possible lines.
 const MAX_RESPONSE: usize = 32 * 1024 * 1024;
 

@@ -166,7 +166,8 @@ fn invalid_and_oversized_requests_are_refused() {
     let node = Node::new();
     node.serve();
     let long = [b"\"".as_slice(), &[b'a'; MAX_REQUEST], b"\"\n"].concat();
-    for (request, why) in [(b"\"dance\"\n".as_slice(), "does not know"), (&long, "longer than 65536 bytes")] {
+    for (request, why) in [(b"\"dance\"\n".as_slice(), "does not know"), (&long, "longer than 1048576 bytes")]
+    {
         let mut stream = UnixStream::connect(node.socket()).unwrap();
         stream.write_all(request).unwrap();
         let mut answer = String::new();
