@@ -14,9 +14,22 @@ pub(super) static PATHS: OnceLock<Paths> = OnceLock::new();
 
 /// The text of the error. If the daemon does not run because it cannot start, that says why.
 pub(super) fn describe(error: &ControlError) -> String {
-    let is_absent = matches!(error, ControlError::NotRunning(_) | ControlError::Stale(_));
-    let cause = PATHS.get().filter(|_| is_absent).and_then(cause);
+    let cause = PATHS.get().filter(|_| is_absent(error)).and_then(cause);
     cause.map_or_else(|| error.to_string(), |cause| format!("haclusterd is not running: {cause}"))
+}
+
+pub(super) fn is_absent(error: &ControlError) -> bool {
+    matches!(error, ControlError::NotRunning(_) | ControlError::Stale(_))
+}
+
+/// Whether this host is in no cluster, and has run no keepalived.conf.
+pub(super) fn is_new_host(paths: &Paths) -> bool {
+    state::is_unused(&paths.state_dir) && !runs_keepalived_conf(paths)
+}
+
+fn runs_keepalived_conf(paths: &Paths) -> bool {
+    paths.state_dir.join(crate::daemon::keepalived::migration::ALONE).exists()
+        || super::setup::import::temporary_state_dir(&paths.socket).exists()
 }
 
 /// `None`: nothing is known that keeps the daemon from starting.
@@ -25,9 +38,7 @@ fn cause(paths: &Paths) -> Option<String> {
     if std::fs::read_dir(dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         return None;
     }
-    let runs_keepalived_conf = dir.join(crate::daemon::keepalived::migration::ALONE).exists()
-        || super::setup::import::temporary_state_dir(&paths.socket).exists();
-    if state::is_unused(dir) && !runs_keepalived_conf {
+    if is_new_host(paths) {
         let reset = if paths.config.exists() {
             "first run `haclusterd reset`, unless `init` or `join` is to use its file (--use-config); then "
         } else {
@@ -41,6 +52,7 @@ fn cause(paths: &Paths) -> Option<String> {
             paths.socket.display()
         ));
     }
+    let runs_keepalived_conf = runs_keepalived_conf(paths);
     let mistake =
         Files::read(&SourceArgs::default().options(paths).ok()?).err().filter(|_| !runs_keepalived_conf);
     if let Some(error) = mistake {

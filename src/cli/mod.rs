@@ -11,6 +11,7 @@ mod keepalived;
 mod output;
 mod packaging;
 mod setup;
+mod short_help;
 mod show;
 mod tips;
 
@@ -32,6 +33,7 @@ use crate::io::api::{control, web};
 use crate::io::checks;
 use crate::io::cluster::state::finished::Finished;
 use crate::io::sys::command;
+use clap::error::ErrorKind;
 use clap::{Args, Parser, Subcommand};
 use haclusterd_proto::control::{NodeCommand, Request};
 use new_node::NodeArgs;
@@ -370,7 +372,14 @@ pub fn main() -> u8 {
     }
     complete::answer_shell();
     let words: Vec<_> = std::env::args_os().collect();
-    let Cli { paths, command } = tips::parse(&words).unwrap_or_else(|error| error.exit());
+    let Cli { paths, command } = match tips::parse(&words) {
+        Ok(cli) => cli,
+        Err(help) if help.kind() == ErrorKind::DisplayHelp && words.iter().any(|word| word == "-h") => {
+            print::text(&short_help::of(&help.to_string()));
+            return 0;
+        }
+        Err(error) => error.exit(),
+    };
     absent::PATHS.get_or_init(|| paths.clone());
     match command {
         Command::Run(args) => run(args, &paths),
@@ -524,11 +533,13 @@ mod tests {
     }
 
     #[test]
-    fn the_overview_has_a_line_for_every_command() {
+    fn the_overview_names_every_command() {
         let help = include_str!("help.txt");
+        let (common, rare) = help.split_once("`man haclusterd`").unwrap();
         for command in Cli::command().get_subcommands().filter(|command| !command.is_hide_set()) {
-            let start = format!("  {} ", command.get_name());
-            assert!(help.lines().any(|line| line.starts_with(&start)), "{start}");
+            let name = command.get_name();
+            let has_line = common.contains(&format!("\n  {name} "));
+            assert!(has_line || rare.split([' ', ',', '.', '\n']).any(|word| word == name), "{name}");
         }
         assert!(help.lines().all(|line| line.len() <= 80));
     }
@@ -540,7 +551,7 @@ mod tests {
             let end = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(end.contains("Example: haclusterd "), "{name}");
             assert!(command.has_subcommands() || end.contains("\n\nExit codes:\n  0  "), "{name}");
-            command.get_subcommands().for_each(check);
+            command.get_subcommands().filter(|command| !command.is_hide_set()).for_each(check);
         }
         Cli::command().get_subcommands().filter(|command| !command.is_hide_set()).for_each(check);
     }

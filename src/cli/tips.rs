@@ -1,6 +1,7 @@
 //! Tips for a mistyped command line. clap suggests the most similar word, but `reset` is no substitute for `restart`.
 
 use super::Cli;
+use crate::io::cluster::join::token_file;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Error, Parser};
 use std::ffi::OsString;
@@ -68,6 +69,12 @@ const GUESSES: &[(&[&str], &str)] = &[
 
 /// Parses the command line. The error has only harmless tips.
 pub(super) fn parse(words: &[OsString]) -> Result<Cli, Error> {
+    if has_misplaced_token(words) {
+        let tip = "a join token cannot be an argument, because all users of this host can read those; run: \
+                   echo TOKEN | haclusterd join MEMBER --token-file -\n";
+        return Err(Error::raw(ErrorKind::InvalidValue, tip));
+    }
+
     Cli::try_parse_from(words).map_err(|mut error| {
         remove_harmful_tips(&mut error);
         if error.kind() == ErrorKind::InvalidSubcommand
@@ -78,6 +85,12 @@ pub(super) fn parse(words: &[OsString]) -> Result<Cli, Error> {
         }
         error
     })
+}
+
+/// Any other error would show the token, and a name server would get it as a host's name. `token revoke` may have one.
+fn has_misplaced_token(words: &[OsString]) -> bool {
+    !words.iter().any(|word| word == "revoke")
+        && words.iter().any(|word| token_file::token_in(&word.to_string_lossy()).is_ok())
 }
 
 fn remove_harmful_tips(error: &mut Error) {
@@ -143,6 +156,18 @@ mod tests {
             let text = error_of(line).unwrap().to_string();
             assert!(!NEVER_SUGGESTED.iter().any(|word| text.contains(word)), "{text}");
         }
+    }
+
+    #[test]
+    fn token_in_the_wrong_place_is_recognized_and_not_shown() {
+        let token = "hacl1.aaaaaaaa.aaaaaaaaaaaaaaaaaaaaaaaaaa";
+        for start in
+            ["join ", "join lb1 ", "join lb1 --token ", "join lb1 --token-file ", "join lb1 --token="]
+        {
+            let text = error_of(&format!("{start}{token}")).unwrap().to_string();
+            assert!(text.contains("--token-file -") && !text.contains(token), "{text}");
+        }
+        assert!(error_of("join hacl1.example.com").is_none());
     }
 
     #[test]

@@ -275,3 +275,47 @@ fn purge_removes_all_files_except_the_operators_programs() {
         "./etc/haclusterd\n./etc/haclusterd/programs\n./etc/haclusterd/programs/check-app\n"
     );
 }
+
+#[test]
+fn pulled_cable_is_the_first_problem_and_no_other_host_is_blamed() {
+    in_parallel(|| {
+        let lab = Lab::form(&["member"; 3], VIP);
+        let status = |host: usize| String::from_utf8(lab.nodes[host - 1].run(&["status"]).stdout).unwrap();
+        lab.net.set_carrier(1, false);
+        lab.until("lb1 names its carrier", |_| status(1).contains("lb1 reaches no other node"));
+        lab.until("lb2 names the network", |_| {
+            status(2).contains("check the network, and open UDP port 7946")
+        });
+
+        let text = status(1);
+        assert!(text.lines().nth(1).unwrap().contains("eth0 is down or has no carrier"), "{text}");
+        assert!(!text.contains("systemctl start") && !text.contains("voter recover"), "{text}");
+
+        lab.net.set_carrier(1, true);
+        lab.until_ok(1..=3);
+        ends(&lab, 1, "move 10.0.0.100 lb3", 0, " is now on lb3\n");
+        ends(&lab, 3, "standby --wait", 0, " is now on lb1\n");
+    });
+}
+
+#[test]
+fn doctor_tests_a_new_host_and_init_says_what_it_has_set_up() {
+    in_parallel(|| {
+        let mut lab = Lab::hosts(1, VIP);
+        ends(&lab, 1, "doctor", 0, "this host is in no cluster");
+        let taken =
+            lab.net.inside(1, || std::net::UdpSocket::bind("10.0.0.11:7946").unwrap()).join().unwrap();
+        ends(&lab, 1, "doctor", 2, "cannot use UDP port 7946");
+        drop(taken);
+
+        let init = "init --name lb1 --vip 10.0.0.10/24 --haproxy --force";
+        ends(&lab, 1, init, 0, "  VIP            10.0.0.10/24\n  check          haproxy\n");
+        lab.node(1).start();
+        let count = |lab: &Lab, code: &str| {
+            let status = String::from_utf8(lab.nodes[0].run(&["status", "-o", "json"]).stdout).unwrap();
+            status.matches(&format!("\"code\": \"{code}\"")).count()
+        };
+        lab.until("the address in use is found", |lab| count(lab, "vip_conflict") == 1);
+        assert_eq!(count(&lab, "address_in_use"), 0);
+    });
+}

@@ -35,7 +35,7 @@ commands() {
     names=$(sed -n "s/\\\\//g; /-help(1)/d; s/^$page-\(.*\)(1)$/\1/p" "man/$page.1")
     for name in $names; do
         echo "command ${*:+$* }$name"
-        output "$@" "$name" -h | sed -nE 's/^ {2,6}((-.), )?(--[a-z-]+)( \[?<)?.*/\2,\3,\4/p' |
+        output "$@" "$name" --help | sed -nE 's/^ {2,6}((-.), )?(--[a-z-]+)( \[?<)?.*/\2,\3,\4/p' |
             while IFS=, read -r short long value; do
                 {
                     echo "$long"

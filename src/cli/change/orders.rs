@@ -9,6 +9,7 @@ use crate::cli::{ANSWER_TIMEOUT, ask, complete, fail, no_daemon};
 use crate::io::api::control;
 use haclusterd_proto::control::{NodeCommand, Request, Response, Snapshot, Vip};
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -122,7 +123,11 @@ pub(in crate::cli) fn standby(args: &Standby, socket: &Path) -> u8 {
         return fail(&CANCELED);
     }
 
-    match effect::after(enter_standby(args, socket), node, socket) {
+    let code = effect::after(enter_standby(args, socket), node, socket);
+    if code == 0 && args.waits() {
+        print_owners(None, socket);
+    }
+    match code {
         0 if earlier_warning.is_some() || args.waits() => judge_stop(&name, earlier_warning, socket),
         code => code,
     }
@@ -322,7 +327,33 @@ pub(in crate::cli) fn reload(force: settings::Force, socket: &Path) -> u8 {
 }
 
 pub(in crate::cli) fn move_vip(args: &Move, socket: &Path) -> u8 {
-    effect::after(request_move(args, socket), Some(&args.node), socket)
+    let code = effect::after(request_move(args, socket), Some(&args.node), socket);
+    if code == 0 {
+        print_owners(Some(&args.vip), socket);
+    }
+    code
+}
+
+/// Says where a VIP is now, or where all are. The change is made, so a daemon that no longer answers is no error.
+fn print_owners(only: Option<&str>, socket: &Path) {
+    let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT) else { return };
+    let vips = match only {
+        Some(_) => explain::find(&snapshot, only).map(std::slice::from_ref).unwrap_or_default(),
+        None => &snapshot.vips,
+    };
+
+    let mut by_owner: BTreeMap<Option<&str>, Vec<&str>> = BTreeMap::new();
+    for vip in vips {
+        by_owner.entry(vip.owner.as_deref()).or_default().push(&vip.name);
+    }
+    for (owner, names) in by_owner {
+        let subject = match names.len() {
+            1 => format!("{} is", names[0]),
+            2..=4 => format!("{} are", names.join(", ")),
+            count => format!("{count} VIPs are"),
+        };
+        print::text(&(printable(&format!("{subject} now on {}", owner.unwrap_or("no node"))) + "\n"));
+    }
 }
 
 fn request_move(args: &Move, socket: &Path) -> u8 {

@@ -5,6 +5,7 @@ mod stopped;
 use super::voter;
 use crate::cli::output::table::{self, Cell};
 use crate::cli::output::{human, print};
+use crate::cli::setup::new_node;
 use crate::cli::{Paths, ask};
 use crate::config::{self, Kind};
 use crate::io::api::control;
@@ -228,11 +229,8 @@ fn instructions(args: &Create, token: &Token, member: std::net::SocketAddr, ngin
     let name = args.node.as_ref().map(|name| format!(" --name {name}")).unwrap_or_default();
     let sudo = crate::cli::output::sudo::prefix();
     // The new host is probably set up like this one.
-    let has_unit = Path::new("/run/systemd/system").exists()
-        && ["/etc", "/usr/local/lib", "/usr/lib", "/lib"]
-            .iter()
-            .any(|root| Path::new(root).join("systemd/system/haclusterd.service").exists());
-    let start = if has_unit { format!(" && {sudo}systemctl start haclusterd") } else { String::new() };
+    let start =
+        if new_node::has_unit() { format!(" && {sudo}systemctl start haclusterd") } else { String::new() };
     let role = match args.role {
         Role::Member if nginx => " --nginx",
         Role::Member => "",

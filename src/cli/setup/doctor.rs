@@ -5,6 +5,7 @@ mod cloud;
 mod daemon;
 mod firewall;
 mod host;
+mod new_host;
 mod services;
 mod unreached;
 mod vips;
@@ -23,6 +24,8 @@ use crate::io::vrrp::survey::{self, Found};
 use haclusterd_proto::control::{EventKind, LoggedEvent, Request, Response, Snapshot};
 use haclusterd_proto::vrrp::{Auth, Version, VrrpPriority};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,7 +41,8 @@ const PROBLEMS_FOUND: u8 = 2;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Warnings name what may be intended, such as vrrp_strict on a gateway. They do not
-change the exit code.
+change the exit code. Before `init` or `join`, it tests the kernel, the cluster's
+port and nginx.
 
 With --vrid, it listens for VRRP instead, shows the masters on the link, compares
 them with the configuration, and proposes a free VRID. This needs CAP_NET_RAW.
@@ -50,7 +54,7 @@ Example: haclusterd doctor
 
 Exit codes:
   0  no problem found
-  1  --vrid cannot listen, or --cloud finds no VIP with cloud
+  1  it needs root, --vrid cannot listen, or --cloud finds no VIP with cloud
   2  problems found")]
 pub(crate) struct Args {
     /// Show which VRIDs are used on the link, and find a free one
@@ -76,11 +80,23 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     if args.vrid {
         return survey(args, config);
     }
+    if File::open(&paths.config).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        return fail(&format!(
+            "this command needs root, because this user may not read {}",
+            paths.config.display()
+        ));
+    }
     if args.cloud {
         return config
             .map_or_else(|error| fail(&error), |config| cloud::run(&config, args.moves, &paths.socket));
     }
-    let snapshot = control::snapshot(&paths.socket, ANSWER_TIMEOUT).map_err(|error| absent::describe(&error));
+    let snapshot = control::snapshot(&paths.socket, ANSWER_TIMEOUT);
+    if snapshot.as_ref().is_err_and(absent::is_absent) && !paths.config.exists() && absent::is_new_host(paths)
+    {
+        return new_host::run();
+    }
+
+    let snapshot = snapshot.map_err(|error| absent::describe(&error));
     // Members that are in contact prove that the port is open.
     let is_open = snapshot.as_ref().is_ok_and(daemon::reaches_other_members);
     let firewall =
@@ -99,7 +115,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
             let of_nginx = of_nginx.filter(|text| !of_daemon.iter().any(|problem| problem.contains(text)));
             [of_host, Vec::from_iter(of_nginx), of_daemon].concat()
         }
-        // A daemon that runs a keepalived.conf has no configuration file, and neither has a new host.
+        // A daemon that runs a keepalived.conf has no configuration file.
         Err(_) if !paths.config.exists() => daemon_problems(&snapshot, &paths.socket),
         Err(error) => vec![error.to_string()],
     };

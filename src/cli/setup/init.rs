@@ -357,12 +357,31 @@ fn create(draft: Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String
     let notes = [super::docker::note(&config), super::other_ports::note(&config)];
     let notes: String = notes.iter().flatten().map(|note| format!("note: {note}\n")).collect();
     Ok(format!(
-        "created cluster {cluster} with node {}\n{}{notes}\
-         Start the daemon: systemctl start haclusterd\n\
+        "created cluster {cluster} with node {}\n{}{}{notes}\
+         Start the daemon: {}\n\
          Then create a join token for each further node: haclusterd token create\n",
         node.name,
-        new_node::describe(node, paths)
+        describe_service(&config),
+        new_node::describe(node, paths),
+        new_node::start_command()
     ))
+}
+
+/// The lines about the VIPs and the checks.
+fn describe_service(config: &Config) -> String {
+    const MAX_SHOWN: usize = 8;
+    let line = |label: &str, mut names: Vec<String>, if_empty: &str| {
+        if names.len() > MAX_SHOWN {
+            let more = names.drain(MAX_SHOWN..).count();
+            names.push(format!("and {more} more"));
+        }
+        format!("  {label:<14} {}\n", if names.is_empty() { if_empty.into() } else { names.join(", ") })
+    };
+
+    let vips = config.all_vips().flat_map(Vip::all).map(|address| address.net.to_string());
+    let checks = config.checks.iter().map(|check| check.name.clone());
+    line("VIP", vips.collect(), "none; to add one: haclusterd vip add ADDRESS/LENGTH")
+        + &line("check", checks.collect(), "none")
 }
 
 /// Notes the file of a new node, so that only later edits are proposed to the cluster.

@@ -29,6 +29,12 @@ fn second_listen(text: &str) -> Result<SecondListen, config::Fault> {
 /// Options of `init` and `join` that describe the new node.
 #[derive(Debug, Clone, Args)]
 pub(in crate::cli) struct NodeArgs {
+    /// VIP, or several addresses that move together; repeat for more VIPs
+    #[arg(long, value_name = "IP/LEN[,...]")]
+    pub vip: Vec<String>,
+    /// Check this host's nginx, as `nginx -T` describes it
+    #[arg(long)]
+    pub nginx: bool,
     /// Name of this node: 1 to 63 of a-z, 0-9 and - [default: the host name]
     #[arg(long, value_parser = config_parser(config::name))]
     pub name: Option<String>,
@@ -41,18 +47,12 @@ pub(in crate::cli) struct NodeArgs {
     /// Network interface for the VIPs [default: the one with their subnet, or with that address]
     #[arg(long, value_name = "IF", value_parser = config_parser(config::interface))]
     pub interface: Option<String>,
-    /// VIP, or several addresses that move together; repeat for more VIPs
-    #[arg(long, value_name = "IP/LEN[,...]")]
-    pub vip: Vec<String>,
     /// 1 to 254; the highest owns the VIPs
     #[arg(long, value_name = "N", default_value = "100", value_parser = config_parser(config::priority))]
     pub priority: Priority,
     /// member, or witness (votes, but never owns a VIP)
     #[arg(long, default_value = "member", value_parser = crate::cli::config_parser(str::parse::<Role>))]
     pub role: Role,
-    /// Check this host's nginx, as `nginx -T` describes it
-    #[arg(long)]
-    pub nginx: bool,
     /// Check the nginx whose process ID is in FILE
     #[arg(long, value_name = "FILE")]
     pub nginx_pid: Option<PathBuf>,
@@ -259,10 +259,38 @@ fn warn_if_fleeting(node: &config::Node, follows: bool) {
     }
 }
 
+/// Whether systemd runs on this host, and has haclusterd's unit.
+pub(in crate::cli) fn has_unit() -> bool {
+    let has_file = |root| Path::new(root).join("systemd/system/haclusterd.service").exists();
+    Path::new("/run/systemd/system").exists()
+        && ["/etc", "/usr/local/lib", "/usr/lib", "/lib"].into_iter().any(has_file)
+}
+
+/// The command that starts this host's daemon.
+pub(super) fn start_command() -> &'static str {
+    if has_unit() { "systemctl start haclusterd" } else { "haclusterd run" }
+}
+
+/// Fails if this user may not write or create the directory.
+pub(super) fn refuse_missing_permission(dir: &Path) -> Result<(), String> {
+    use rustix::fs::{Access, AtFlags, CWD, accessat};
+    use rustix::io::Errno;
+
+    let mut results = dir.ancestors().map(|dir| accessat(CWD, dir, Access::WRITE_OK, AtFlags::EACCESS));
+    if results.find(|result| *result != Err(Errno::NOENT)) == Some(Err(Errno::ACCESS)) {
+        return Err(format!("this command needs root, because this user may not write {}", dir.display()));
+    }
+    Ok(())
+}
+
 /// Refuses a host that has files of a node, and says how to go on. `writes_config`: the command creates the configuration.
 pub(in crate::cli) fn refuse_used_host(paths: &crate::cli::Paths, writes_config: bool) -> Result<(), String> {
     const RESET: &str = "run `haclusterd reset`, which keeps a copy, and then this command again";
     let dir = &paths.state_dir;
+    refuse_missing_permission(dir)?;
+    if writes_config && let Some(parent) = paths.config.parent() {
+        refuse_missing_permission(parent)?;
+    }
     if identity::refuse_existing(dir).is_err() {
         let members =
             state::load_cluster(dir).map(|cluster| cluster.newest.document.members).unwrap_or_default();

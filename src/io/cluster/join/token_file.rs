@@ -30,8 +30,8 @@ pub(crate) fn read(file: Option<&str>) -> Result<Token, String> {
     token_in(&text).map_err(|error| format!("invalid join token: {error}; {WHERE_FROM}"))
 }
 
-/// Finds the token in a text, which may also have quotes, or be the whole output of `token create`.
-fn token_in(text: &str) -> Result<Token, TokenError> {
+/// Finds the token in a text, which may also have quotes, spaces and line breaks, or be the whole output of `token create`.
+pub(crate) fn token_in(text: &str) -> Result<Token, TokenError> {
     let text = text.to_ascii_lowercase();
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
     let found = words.filter_map(|word| Some((word.parse::<Token>().ok()?, word)));
@@ -39,7 +39,7 @@ fn token_in(text: &str) -> Result<Token, TokenError> {
     found.dedup_by_key(|(_, word)| *word);
     match found.pop() {
         Some((token, _)) if found.is_empty() => Ok(token),
-        _ => text.parse(),
+        _ => text.replace(|c: char| c.is_whitespace() || c == '"', "").parse(),
     }
 }
 
@@ -63,6 +63,7 @@ mod tests {
             format!("\u{feff}{TOKEN}\r\n"),
             format!("\"{TOKEN}\"\n\n"),
             TOKEN.to_uppercase(),
+            format!("{} {}\n  {}\n", &TOKEN[..6], &TOKEN[6..20], &TOKEN[20..]),
             format!(
                 "Run this on the new node:\n\necho {TOKEN} | haclusterd join 10.0.0.11:7946 --token-file -\n"
             ),
