@@ -9,11 +9,13 @@ zig=$PWD/target/zig
 machine=${CARGO_BUILD_TARGET:-$(uname -m)}
 machine=${machine%%-*}
 
-if [ ! -x "$zig/bin/cargo-zigbuild" ]; then
+tools=(ziglang==0.17.1 cargo-zigbuild==0.25.1)
+if ! grep -qsxF "${tools[*]}" "$zig/installed"; then
     # shellcheck source=/dev/null
     . tests/need.sh /usr/share/doc/python3-venv:python3-venv
     python3 -m venv "$zig"
-    "$zig/bin/pip" install --quiet --disable-pip-version-check ziglang==0.14.1 cargo-zigbuild==0.20.1
+    "$zig/bin/pip" install --quiet --disable-pip-version-check "${tools[@]}"
+    echo "${tools[*]}" >"$zig/installed"
 fi
 linker=$zig/$machine-linker
 cat >"$linker" <<SCRIPT
