@@ -91,6 +91,9 @@ case "$target $name" in
     'bench files') ## A push to three hosts, with 12 and 2,000 sites and with 50 MiB
         measure bench::files --test-threads 1
         ;;
+    'bench commands') ## The time of each command and of the status page, with 1, 100 and 1,023 VIPs
+        measure bench::commands --test-threads 1
+        ;;
     'bench planned') ## Slow pages lost in planned switchovers, beside keepalived
         measure bench::planned
         ;;

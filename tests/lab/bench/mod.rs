@@ -10,6 +10,7 @@
 pub mod arp;
 mod busy;
 pub mod clients;
+mod commands;
 mod cost;
 mod course;
 mod fault;

@@ -180,7 +180,7 @@ fn voters(lab: &Lab) -> Vec<usize> {
 }
 
 /// Adds more VIPs to the configuration of all nodes.
-fn add_vips(lab: &Lab, vips: usize) {
+pub fn add_vips(lab: &Lab, vips: usize) {
     if vips == 1 {
         return;
     }
@@ -195,7 +195,7 @@ fn add_vips(lab: &Lab, vips: usize) {
 }
 
 /// Waits until one node owns all VIPs and all nodes know it. Returns this node.
-fn wait_for_one_owner(lab: &Lab, vips: usize) -> usize {
+pub fn wait_for_one_owner(lab: &Lab, vips: usize) -> usize {
     let limit = Instant::now() + SETTLE_TIMEOUT;
     loop {
         sleep(Duration::from_millis(500));
