@@ -113,7 +113,7 @@ pub(super) struct Seen {
     /// Each address, with the name of its VIP.
     pub addresses: BTreeMap<IpAddr, String>,
     /// Names of VIPs and virtual routers.
-    pub names: Vec<String>,
+    pub names: BTreeSet<String>,
     /// What makes each route or rule unique, with the name of its VIP.
     pub routing: BTreeMap<String, String>,
     /// While the cluster settings are read: the addresses of those VIPs whose interface is in the file.

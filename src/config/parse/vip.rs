@@ -116,11 +116,10 @@ pub(super) fn read_common(
         let fault = Fault::new("missing", "write name = \"VI_1\", as there is no address");
         section.report(problems, key::vip::NAME, fault);
     }
-    if seen.names.contains(&name) {
+    if !seen.names.insert(name.clone()) {
         let fault = Fault::new(format!("{name} is used twice"), "give each VIP its own name");
         section.report(problems, key::vip::NAME, fault);
     }
-    seen.names.push(name.clone());
     let addresses = addresses?;
     let mut vip = Vip {
         id: id(&addresses, &excluded),

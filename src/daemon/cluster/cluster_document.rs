@@ -69,6 +69,9 @@ pub(in crate::daemon) struct ClusterDocument {
     unwritable: Unwritable,
     /// See [`releases::shared_files`].
     shared_files: Arc<Mutex<String>>,
+    /// The last required level, after the document and the files that it is for. Each snapshot needs it, and finding it parses
+    /// all settings.
+    last_need: Arc<Mutex<Option<(Document, String, Need)>>>,
     notices: Arc<Mutex<Notices>>,
     transport: Transport,
     node: NodeId,
@@ -141,6 +144,7 @@ impl ClusterDocument {
             write_failure,
             unwritable,
             shared_files,
+            last_need: Arc::default(),
             notices,
             transport,
             node,
@@ -155,7 +159,11 @@ impl ClusterDocument {
 
     /// The level that the cluster requires with this version of the document.
     pub(crate) fn required_level(&self, document: &Document) -> Need {
-        releases::need(document, &locked(&self.shared_files))
+        let (files, mut last) = (locked(&self.shared_files), locked(&self.last_need));
+        last.take_if(|(of, with, _)| of != document || *with != *files);
+        last.get_or_insert_with(|| (document.clone(), files.clone(), releases::need(document, &files)))
+            .2
+            .clone()
     }
 
     /// Sets the text from [`releases::shared_files`].

@@ -32,6 +32,10 @@ const MAX_SERVICES: usize = 100;
 /// Maximum number of sites in one update. Differences come first.
 const MAX_SITES: usize = 100;
 const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
+/// Added to that for each VIP, because an update costs more with each.
+const DELAY_PER_VIP: Duration = Duration::from_millis(2);
+/// After 5 s without an update, the page says that it has lost the connection.
+const MAX_UPDATE_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
 struct Update<'a> {
@@ -83,7 +87,14 @@ pub(super) fn live(view: &View, slot: Option<Slot<IpAddr>>) -> Response<Body> {
     };
     slot.set_busy(true);
     let frames = stream::unfold(
-        Viewer { view: view.clone(), last_event: None, owners_version: None, sites: None, _slot: slot },
+        Viewer {
+            view: view.clone(),
+            pause: Duration::ZERO,
+            last_event: None,
+            owners_version: None,
+            sites: None,
+            _slot: slot,
+        },
         Viewer::next,
     );
     respond(StatusCode::OK, EVENT_STREAM, StreamBody::new(frames).boxed_unsync())
@@ -91,6 +102,8 @@ pub(super) fn live(view: &View, slot: Option<Slot<IpAddr>>) -> Response<Body> {
 
 struct Viewer {
     view: View,
+    /// Time before the next update.
+    pause: Duration,
     /// Number of the last event that was sent. `None` before the first update.
     last_event: Option<u64>,
     /// Version of the history that was last sent.
@@ -103,13 +116,15 @@ struct Viewer {
 impl Viewer {
     /// Returns the next update. The first one is sent at once.
     async fn next(mut self) -> Option<(Result<Frame<Bytes>, Infallible>, Viewer)> {
-        if self.last_event.is_some() {
-            tokio::time::sleep(UPDATE_INTERVAL).await;
-        }
+        tokio::time::sleep(self.pause).await;
         let mut snapshot = (self.view.ask)().await;
         if let Some(snapshot) = &mut snapshot {
             snapshot.services = snapshot.services.iter().take(MAX_SERVICES).cloned().collect();
         }
+        let vips = snapshot.as_ref().map_or(0, |snapshot| snapshot.vips.len());
+        let delay = DELAY_PER_VIP.saturating_mul(u32::try_from(vips).unwrap_or(u32::MAX));
+        self.pause = MAX_UPDATE_INTERVAL.min(UPDATE_INTERVAL + delay);
+
         let mut events = self.view.events.after(self.last_event.unwrap_or(0));
         events.drain(..events.len().saturating_sub(MAX_EVENTS));
         self.last_event = Some(events.last().map_or(self.last_event.unwrap_or(0), |event| event.id));
