@@ -52,6 +52,22 @@ impl Summary {
         "vip_unreachable",
     ];
 
+    /// The codes of the problems that only say that other nodes are silent.
+    const SILENCE_CODES: [&str; 6] = [
+        "no_majority",
+        "voter_out_of_contact",
+        "node_failed",
+        "node_suspect",
+        "node_stopped",
+        "node_in_maintenance",
+    ];
+
+    /// The problem that this node has no carrier, and so cannot know whether the others run.
+    #[must_use]
+    pub fn lost_carrier(&self) -> Option<&Problem> {
+        self.problems.first().filter(|problem| problem.is_lost_carrier())
+    }
+
     /// Why this VIP does not count as served. `None`: it does, or this node was removed.
     #[must_use]
     pub fn problem_of(&self, vip: &str) -> Option<&Problem> {
@@ -140,8 +156,7 @@ impl Snapshot {
         // Without a carrier, all other nodes seem to have failed. Starting them would not help, and a recovery would harm.
         if let Some(at) = problems.iter().position(Problem::is_lost_carrier) {
             let cause = problems.remove(at);
-            problems.truncate(self.vips.len() - served);
-            problems.iter_mut().for_each(|outage| outage.fix = None);
+            problems.retain(|problem| !Summary::SILENCE_CODES.contains(&&*problem.code));
             problems.insert(0, cause);
         }
 
@@ -158,6 +173,13 @@ impl Snapshot {
             self.members.iter().filter(|member| member.standby && member.state == MemberState::Alive);
         text.extend(in_standby.map(|member| format!(", {} in standby", member.name)));
         Summary { state, text, problems, cut_off }
+    }
+
+    /// Whether there are other members, and none of them is alive.
+    #[must_use]
+    pub fn hears_nobody(&self) -> bool {
+        let is_alive = |member: &Member| !member.is_self && member.state == MemberState::Alive;
+        self.nodes() > 1 && !self.members.iter().any(is_alive)
     }
 
     /// Whether the problem only says what the problem of a VIP on two hosts does.

@@ -290,7 +290,14 @@ fn pulled_cable_is_the_first_problem_and_no_other_host_is_blamed() {
         let text = status(1);
         assert!(text.lines().nth(1).unwrap().contains("eth0 is down or has no carrier"), "{text}");
         assert!(!text.contains("systemctl start") && !text.contains("voter recover"), "{text}");
+        ends(&lab, 1, "token create", 1, "eth0 is down or has no carrier");
 
+        // As a network manager does.
+        lab.net.ip(1, "address del 10.0.0.11/24 dev eth0");
+        let text = String::from_utf8(lab.nodes[0].run(&["doctor"]).stdout).unwrap();
+        assert!(text.contains("lb1 reaches no other node") && !text.contains("start its host"), "{text}");
+
+        lab.net.ip(1, "address add 10.0.0.11/24 dev eth0");
         lab.net.set_carrier(1, true);
         lab.until_ok(1..=3);
         ends(&lab, 1, "move 10.0.0.100 lb3", 0, " is now on lb3\n");

@@ -211,7 +211,7 @@ catalog! {
 
     // Nodes. `start`: the command that starts a daemon. `remove`: the one that removes the node, if that is possible.
 
-    /// Its other problems would be the consequences of this one.
+    /// It takes the place of the problems of the silent nodes.
     NoCarrier { node: &'a str, interface: &'a str } = "no_carrier", Everywhere {
         subject: node;
         text: "{node} reaches no other node, because its interface {interface} is down or has no carrier";

@@ -122,6 +122,7 @@ impl ClusterDocument {
             notices: notices.clone(),
             newest: stored.newest,
             identity,
+            own: start.config.node.clone(),
             state_dir: options.state_dir.clone(),
             generations,
             has_other_start,
@@ -289,6 +290,7 @@ struct Keeper {
     message: Option<Vec<u8>>,
     notices: Arc<Mutex<Notices>>,
     identity: Arc<Identity>,
+    own: crate::config::Node,
     state_dir: PathBuf,
     write: Option<Write>,
     write_failure: Arc<Mutex<Option<String>>>,
@@ -669,6 +671,11 @@ impl Keeper {
         }
         if !disks.is_empty() {
             return format!("{text}; {}", disks.join("; "));
+        }
+        if let Some(interface) = crate::io::sys::local::lost_link(&self.own) {
+            return format!(
+                "{text}; this node's interface {interface} is down or has no carrier: check its cable"
+            );
         }
         text + "; start the voters that are down, or if too many stay off, see `haclusterd voter recover --help`"
     }

@@ -637,6 +637,11 @@ impl Core {
         snapshot.services = status.services.clone();
         problems.extend(self.executor.warnings().chain(status.warnings.iter().cloned()));
         problems.extend(local::missing_addresses_by(&self.config.node, |ip| self.executor.host_has(ip)));
+        if snapshot.hears_nobody()
+            && let Some(interface) = &local::lost_link(&self.config.node)
+        {
+            problems.push(ProblemKind::NoCarrier { node: &self.config.node.name, interface }.into());
+        }
         if self.config.later.is_some() {
             problems.push(ProblemKind::TimersWait.into());
         }

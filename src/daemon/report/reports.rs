@@ -18,7 +18,7 @@ use crate::engine::alerts::Told;
 use crate::io::checks::nginx::SiteFacts;
 use crate::io::cluster::state;
 use crate::io::locked;
-use crate::io::sys::{clock, local};
+use crate::io::sys::clock;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
@@ -288,7 +288,6 @@ impl Reports {
     /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
     pub(crate) fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
         own.extend(locked(&self.own_sites).problems(snapshot, clock::wall()));
-        own.extend(lost_carrier(snapshot));
         self.file_kinds().correct(snapshot, &mut own);
         snapshot.cluster.nodes_with_only_weights = self.nodes_with_only_weights(snapshot);
         let [own_ages, other_ages] = &mut *locked(&self.ages);
@@ -435,18 +434,6 @@ impl Reports {
         snapshot.cluster.differences.extend(lines);
         merged
     }
-}
-
-/// The problem that this node hears no other one, and the interface of its address has no carrier.
-fn lost_carrier(snapshot: &Snapshot) -> Option<Problem> {
-    let others = || snapshot.members.iter().filter(|it| !it.is_self && it.state != MemberState::Left);
-    if others().next().is_none() || others().any(|member| member.state == MemberState::Alive) {
-        return None;
-    }
-
-    let own = snapshot.members.iter().find(|member| member.is_self)?;
-    let interface = &local::interface_with(own.address.ip()).filter(|name| local::is_down(name))?;
-    Some(ProblemKind::NoCarrier { node: &own.name, interface }.into())
 }
 
 /// The alive members that have sent a report, by name. That of a node which is not connected may be out of date.

@@ -64,6 +64,13 @@ pub(crate) fn is_down(name: &str) -> bool {
     entry.is_some_and(|entry| !entry.flags.contains(InterfaceFlags::IFF_RUNNING))
 }
 
+/// The interface by which the node reaches the others, if it is down or has no carrier. A network manager may then remove the
+/// node's address, so without that, `node.interface` stands for it.
+#[must_use]
+pub(crate) fn lost_link(node: &Node) -> Option<String> {
+    interface_with(node.listen.ip()).or_else(|| node.interface.clone()).filter(|name| is_down(name))
+}
+
 /// The network interface of this host whose subnet contains the address.
 #[must_use]
 pub(crate) fn interface_near(addr: IpAddr) -> Option<String> {

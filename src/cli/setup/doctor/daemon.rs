@@ -17,8 +17,9 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
             _ => ProblemKind::OwnerUnreachable { vip: &vip.name, why: &vip.reason }.text(),
         })
         .collect();
-    for problem in snapshot.summary().problems {
-        if let ("no_majority" | "no_backup" | "too_few_voters", Some(fix)) =
+    let summary = snapshot.summary();
+    for problem in &summary.problems {
+        if let ("no_carrier" | "no_majority" | "no_backup" | "too_few_voters", Some(fix)) =
             (problem.code.as_str(), &problem.fix)
         {
             problems.push(format!("{}; {fix}", problem.text));
@@ -27,7 +28,9 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     problems.extend(snapshot.warnings.iter().cloned());
     let unhealthy = status::members_with_problems(snapshot);
     problems.extend(unhealthy.map(|member| format!("{}: {}", member.name, member.reason)));
-    problems.extend(snapshot.members.iter().filter_map(|member| connection_problem(member, snapshot)));
+    if summary.lost_carrier().is_none() {
+        problems.extend(snapshot.members.iter().filter_map(|member| connection_problem(member, snapshot)));
+    }
     problems.extend(unknown_nodes(snapshot));
     let counter = |name: &str| snapshot.counters.get(name).copied();
     if counter("core_realtime") == Some(0) {
