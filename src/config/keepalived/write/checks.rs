@@ -265,13 +265,15 @@ fn is_kind(watch: &Watch, kind: TrackKind) -> bool {
 
 /// Whether a command is about nginx itself. A directory with that name, as in `/etc/nginx/maintenance`, says nothing.
 fn names_nginx(command: &[String]) -> bool {
-    let mut words = command.iter().flat_map(|word| word.split_whitespace());
-    words.next().and_then(|path| path.rsplit('/').next()).is_some_and(|program| program.contains("nginx"))
-        || words.any(|word| {
-            matches!(word, "nginx" | "nginx.service")
-                || word.ends_with("bin/nginx")
-                || word.ends_with("/nginx.pid")
-        })
+    // Of a script, a status page and a process ID. Any other file among the arguments may be a flag.
+    const ENDS: [&str; 3] = [".sh", "status", ".pid"];
+
+    let mut words = command.iter().flat_map(|word| word.split_whitespace()).enumerate();
+    words.any(|(at, word)| match word.rsplit_once('/') {
+        Some((dir, "nginx")) => dir.ends_with("bin"),
+        Some((_, file)) => file.contains("nginx") && (at == 0 || ENDS.iter().any(|end| file.ends_with(end))),
+        None => word.contains("nginx"),
+    })
 }
 
 #[cfg(test)]
@@ -281,11 +283,21 @@ mod tests {
     #[test]
     fn path_with_nginx_in_it_is_no_check_of_nginx() {
         let names = |line: &str| names_nginx(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
-        for line in ["/usr/bin/killall -0 nginx", "/etc/keepalived/check_nginx.sh", "pgrep -F /run/nginx.pid"]
-        {
+        for line in [
+            "/usr/bin/killall -0 nginx",
+            "/etc/keepalived/check_nginx.sh",
+            "/bin/bash /etc/check_nginx.sh",
+            "curl -f http://localhost/nginx_status",
+            "pgrep -F /run/nginx.pid",
+        ] {
             assert!(names(line), "{line}");
         }
-        for line in ["test ! -f /etc/nginx/maintenance", "/opt/nginx/check_redis.sh", "test -d /etc/nginx"] {
+        for line in [
+            "test ! -f /etc/nginx/maintenance",
+            "test ! -f /run/nginx-maintenance",
+            "/opt/nginx/check_redis.sh",
+            "test -d /etc/nginx",
+        ] {
             assert!(!names(line), "{line}");
         }
     }
