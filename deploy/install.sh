@@ -5,14 +5,15 @@
 #   DESTDIR  put the files below this directory, and leave this host's users and services alone
 set -eu
 PATH=$PATH:/usr/sbin:/sbin
-here=$(dirname "$0") root=${DESTDIR:-}
-root=${root%/}
+here=$(dirname "$0") staging=${DESTDIR:-}
+root=${staging%/}
 # Lists the installed files, so that neither an upgrade nor a removal needs the old source.
 list=usr/share/haclusterd/installed-files
 umask 022
 
 fail() { echo "$*" >&2; exit 1; }
-has_systemd() { [ -z "$root" ] && command -v systemctl >/dev/null; }
+case $staging in \~*) fail "DESTDIR begins with ~, which the shell has not expanded: write the whole path" ;; esac
+has_systemd() { [ -z "$staging" ] && command -v systemctl >/dev/null; }
 runs_systemd() { has_systemd && [ -d /run/systemd/system ]; }
 
 refuse_files_of_a_package() {
@@ -75,11 +76,12 @@ Fix the problem above, and finish the upgrade: make install"
 }
 
 install_all() {
+    # An earlier attempt may have failed after it wrote the list.
     is_new=yes
-    [ ! -e "$root/$list" ] || is_new=
+    [ ! -e "$root/$list" ] || [ ! -e /var/lib/haclusterd/identity.pem ] || is_new=
     copy_files "$1"
     echo "installed $root/usr/sbin/haclusterd; $root/$list names all files"
-    [ -z "$root" ] || return 0
+    [ -z "$staging" ] || return 0
 
     start='haclusterd run'
     if has_systemd; then
@@ -112,10 +114,10 @@ remove_all() {
     echo "$files" | remove_files
     ! runs_systemd || systemctl daemon-reload
     echo "removed haclusterd; the configuration in /etc/haclusterd and the state in /var/lib/haclusterd stay"
-    [ -n "$root" ] || runs_systemd || echo "if the daemon still runs, stop it"
+    [ -n "$staging" ] || runs_systemd || echo "if the daemon still runs, stop it"
 }
 
 [ $# = 1 ] || fail "usage: install.sh BINARY | --remove"
 refuse_files_of_a_package
-[ -n "$root" ] || [ "$(id -u)" = 0 ] || fail "changing /usr needs root; add SUDO=sudo to the make command"
+[ -n "$staging" ] || [ "$(id -u)" = 0 ] || fail "changing /usr needs root; add SUDO=sudo to the make command"
 if [ "$1" = --remove ]; then remove_all; else install_all "$1"; fi
