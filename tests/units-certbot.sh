@@ -122,7 +122,7 @@ start_requests
 on_all wait_for has_verdict
 
 say "A change, and its undo"
-sed -i '1i limit_req_zone $binary_remote_addr zone=shop:1m rate=1000r/s;' lb1/root$site
+sed -i "1i limit_req_zone \$binary_remote_addr zone=shop:1m rate=1000r/s;" lb1/root$site
 follow "Change a site" 1
 sed -i '1i # a mistake' lb1/root$site
 follow "Change a site" 1

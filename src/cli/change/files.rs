@@ -84,7 +84,7 @@ Exit codes:
     // certbot's unit runs this.
     #[command(hide = true)]
     MayRenew,
-    /// Write or remove the files for certbot, as [files] requires.
+    /// Write or remove the files for certbot, as `[files]` requires.
     // The Ansible role runs this.
     #[command(hide = true)]
     PrepareCertbot,
