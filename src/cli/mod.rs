@@ -14,6 +14,7 @@ mod setup;
 mod short_help;
 mod show;
 mod tips;
+mod unit;
 
 #[cfg(test)]
 mod reference;

@@ -45,8 +45,8 @@ pub(crate) use interfaces::interface_near;
 pub(crate) use keepalived::source::Membership;
 pub use keepalived::source::Source;
 pub(crate) use node::{Node, Seed};
-pub(crate) use parse::files::path as shared_path;
 pub(crate) use parse::key;
+pub(crate) use parse::shared_path;
 pub(crate) use parse::url::check_url;
 pub(crate) use parse::values::profiles;
 pub(crate) use parse::values::{

@@ -5,7 +5,7 @@ mod stopped;
 use super::voter;
 use crate::cli::output::table::{self, Cell};
 use crate::cli::output::{human, print};
-use crate::cli::setup::new_node;
+use crate::cli::unit;
 use crate::cli::{Paths, ask};
 use crate::config::{self, Kind};
 use crate::io::api::control;
@@ -229,8 +229,7 @@ fn instructions(args: &Create, token: &Token, member: std::net::SocketAddr, ngin
     let name = args.node.as_ref().map(|name| format!(" --name {name}")).unwrap_or_default();
     let sudo = crate::cli::output::sudo::prefix();
     // The new host is probably set up like this one.
-    let start =
-        if new_node::has_unit() { format!(" && {sudo}systemctl start haclusterd") } else { String::new() };
+    let start = if unit::exists() { format!(" && {sudo}systemctl start haclusterd") } else { String::new() };
     let role = match args.role {
         Role::Member if nginx => " --nginx",
         Role::Member => "",

@@ -363,7 +363,7 @@ fn create(draft: Draft, args: &NodeArgs, paths: &Paths) -> Result<String, String
         node.name,
         describe_service(&config),
         new_node::describe(node, paths),
-        new_node::start_command()
+        crate::cli::unit::start_command()
     ))
 }
 

@@ -95,7 +95,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     if args.run {
         return crate::cli::run(crate::cli::RunArgs::default(), paths);
     }
-    print::text(&format!("The daemon starts with: {}\n", new_node::start_command()));
+    print::text(&format!("The daemon starts with: {}\n", crate::cli::unit::start_command()));
     0
 }
 

@@ -259,18 +259,6 @@ fn warn_if_fleeting(node: &config::Node, follows: bool) {
     }
 }
 
-/// Whether systemd runs on this host, and has haclusterd's unit.
-pub(in crate::cli) fn has_unit() -> bool {
-    let has_file = |root| Path::new(root).join("systemd/system/haclusterd.service").exists();
-    Path::new("/run/systemd/system").exists()
-        && ["/etc", "/usr/local/lib", "/usr/lib", "/lib"].into_iter().any(has_file)
-}
-
-/// The command that starts this host's daemon.
-pub(super) fn start_command() -> &'static str {
-    if has_unit() { "systemctl start haclusterd" } else { "haclusterd run" }
-}
-
 /// Fails if this user may not write or create the directory.
 pub(super) fn refuse_missing_permission(dir: &Path) -> Result<(), String> {
     use rustix::fs::{Access, AtFlags, CWD, accessat};

@@ -2,7 +2,7 @@
 
 pub(crate) mod check;
 pub(crate) mod cluster;
-pub(crate) mod files;
+pub(super) mod files;
 pub(crate) mod hmac;
 pub(crate) mod hooks;
 pub(crate) mod key;
@@ -25,6 +25,7 @@ mod webhook;
 
 use super::error::{ConfigError, Fault, Problems};
 use super::{Node, Vip, Web};
+pub(crate) use files::path as shared_path;
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{MAX_ADDRESSES, MAX_VIPS};
 use section::Section;
