@@ -158,7 +158,8 @@ fn host_that_has_missed_a_change_is_behind_also_after_restarts() {
         until_states(&lab, "*:80", &["ok", "ok"]);
         lab.node(1).stop();
         lab.until_owned_by(2);
-        let change = "server { listen 80; server_name _; return 204; }";
+        // The client sends no name, and finds the host by its answer.
+        let change = "server { listen 80; server_name _ ''; return 200 lb2; }";
         reload_with(&lab.nodes[1], change);
         lab.until("lb2 has read its files", |lab| sites(&lab.nodes[1])["hosts"]["lb1"]["behind"][0] == "lb2");
 
