@@ -32,6 +32,18 @@ const NEW: &[&str] = &[
     "to-link>dir",
 ];
 
+/// Files are shared with the names of their owners, so those of a user without one are refused.
+#[expect(clippy::print_stdout, reason = "tests/run.sh reports that line")]
+fn is_nameless_user() -> bool {
+    let is_nameless = nix::unistd::User::from_uid(nix::unistd::geteuid()).unwrap().is_none();
+    if is_nameless {
+        let error = disk::read(&Host::with(OLD).root).unwrap_err();
+        assert!(error.contains("has no name; give it another owner"), "{error}");
+        println!("NOT RUN: this user has no name, and so can share no files");
+    }
+    is_nameless
+}
+
 struct Host {
     dir: TempDir,
     root: PathBuf,
@@ -78,6 +90,10 @@ impl Host {
 
 #[test]
 fn files_links_directories_and_modes_arrive_but_no_setuid_bit() {
+    if is_nameless_user() {
+        return;
+    }
+
     let (source, host) = (Host::with(NEW), Host::with(OLD));
     source.set_mode("dir", 0o4750);
     source.set_mode("to-dir", 0o700);
@@ -91,6 +107,10 @@ fn files_links_directories_and_modes_arrive_but_no_setuid_bit() {
 
 #[test]
 fn files_of_the_host_are_neither_sent_nor_removed() {
+    if is_nameless_user() {
+        return;
+    }
+
     let host =
         Host::with(&["local/", "local/a=1", "modules-enabled/", ".certbot.lock=", "dir/", "dir/local=2"]);
     assert_eq!(Vec::from_iter(host.tree().list.0.into_keys()), [".", "dir", "dir/local"]);
@@ -101,6 +121,10 @@ fn files_of_the_host_are_neither_sent_nor_removed() {
 
 #[test]
 fn crash_after_any_number_of_entries_leaves_the_old_files() {
+    if is_nameless_user() {
+        return;
+    }
+
     let (old, new) = (Host::with(OLD).tree(), Host::with(NEW).tree());
     let names = Vec::from_iter(old.list.differences(&new.list));
     for (count, removed) in (0..=names.len()).flat_map(|count| [(count, true), (count, false)]) {
@@ -122,6 +146,10 @@ fn crash_after_any_number_of_entries_leaves_the_old_files() {
 
 #[test]
 fn committed_change_stays_and_only_two_trees_are_kept() {
+    if is_nameless_user() {
+        return;
+    }
+
     let (host, mut version) = (Host::with(&[]), None);
     for entries in [OLD, NEW, &["a=1"]] {
         let (tree, mut store) = (Host::with(entries).tree(), host.store());
@@ -140,6 +168,10 @@ fn committed_change_stays_and_only_two_trees_are_kept() {
 
 #[test]
 fn overwritten_file_and_edit_during_a_change_are_copied() {
+    if is_nameless_user() {
+        return;
+    }
+
     for (purpose, copy) in [(Purpose::Overwrite, Some("old")), (Purpose::Install, None)] {
         let host = Host::with(&["a=old"]);
         host.store().begin(&host.change_to(Host::with(&["a=new"]).tree()), purpose).unwrap();
@@ -158,6 +190,10 @@ fn overwritten_file_and_edit_during_a_change_are_copied() {
 
 #[test]
 fn link_that_points_outside_is_not_followed() {
+    if is_nameless_user() {
+        return;
+    }
+
     let outside = Host::with(&["b=secret"]);
     let link = format!("dir>{}", outside.root.display());
     assert!(Host::with(&[&link]).tree().contents.is_empty());
@@ -201,6 +237,10 @@ fn name_that_leaves_the_path_is_refused() {
 
 #[test]
 fn socket_large_tree_and_unknown_owner_are_refused() {
+    if is_nameless_user() {
+        return;
+    }
+
     let host = Host::with(&[]);
     let _socket = std::os::unix::net::UnixListener::bind(host.root.join("s")).unwrap();
     assert!(disk::read(&host.root).unwrap_err().contains("/nginx/s is a device, a socket or a pipe"));
@@ -220,6 +260,10 @@ fn socket_large_tree_and_unknown_owner_are_refused() {
 
 #[test]
 fn version_includes_those_that_it_has_replaced() {
+    if is_nameless_user() {
+        return;
+    }
+
     let [a, b, c] = ["a=1", "a=2", "a=3"].map(|entry| Host::with(&[entry]).tree().list.digest());
     let first = Version::new(a.clone(), None, &[]);
     let (left, right) = (Version::new(b, Some(&first), &[]), Version::new(c.clone(), Some(&first), &[]));
@@ -242,6 +286,10 @@ fn digest_of_a_list_never_changes() {
 
 #[test]
 fn diff_shows_no_private_contents_and_no_control_characters() {
+    if is_nameless_user() {
+        return;
+    }
+
     let tree = |text: &str| {
         let files = ["site", "key", "archive/old"].map(|name| format!("{name}={name} {text}\x1b\n"));
         let host = Host::with(&["archive/", &files[0], &files[1], &files[2]]);
