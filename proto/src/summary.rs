@@ -175,11 +175,13 @@ impl Snapshot {
         Summary { state, text, problems, cut_off }
     }
 
-    /// Whether there are other members, and none of them is alive.
+    /// Whether no other member is alive, although one of them should be. With a direct cable, a planned reboot of the other host also
+    /// ends the carrier, and that must cause no alert.
     #[must_use]
     pub fn hears_nobody(&self) -> bool {
-        let is_alive = |member: &Member| !member.is_self && member.state == MemberState::Alive;
-        self.nodes() > 1 && !self.members.iter().any(is_alive)
+        let others = || self.members.iter().filter(|it| !it.is_self && it.state != MemberState::Left);
+        others().all(|member| member.state != MemberState::Alive)
+            && others().any(|member| !member.standby && !member.stopped)
     }
 
     /// Whether the problem only says what the problem of a VIP on two hosts does.

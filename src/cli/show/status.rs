@@ -608,6 +608,18 @@ vvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvvv  -      c
     }
 
     #[test]
+    fn planned_stop_of_the_others_is_no_lost_contact() {
+        for (standby, stopped) in [(false, false), (true, false), (false, true)] {
+            let mut snapshot = sample::three_nodes();
+            for member in snapshot.members.iter_mut().filter(|member| !member.is_self) {
+                member.state = haclusterd_proto::control::MemberState::Failed;
+                (member.standby, member.stopped) = (standby, stopped);
+            }
+            assert_eq!(snapshot.hears_nobody(), !standby && !stopped);
+        }
+    }
+
+    #[test]
     fn remedy_names_the_node_that_may_change_the_cluster() {
         for (manager, end) in [
             ("lb1", "good: haclusterd remove lb3"),
