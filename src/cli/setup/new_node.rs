@@ -260,7 +260,7 @@ fn warn_if_fleeting(node: &config::Node, follows: bool) {
 }
 
 /// Fails if this user may not write or create the directory.
-pub(super) fn refuse_missing_permission(dir: &Path) -> Result<(), String> {
+fn refuse_missing_permission(dir: &Path) -> Result<(), String> {
     use rustix::fs::{Access, AtFlags, CWD, accessat};
     use rustix::io::Errno;
 
