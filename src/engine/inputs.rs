@@ -21,7 +21,7 @@ use std::time::Duration;
 impl Engine {
     /// Applies the input to the state, and makes the VIPs due that it concerns.
     pub(crate) fn apply_input(&mut self, input: Input, now: Instant) {
-        if !is_frequent(&input) {
+        if !is_frequent(&input) && !self.is_repetition(&input) {
             self.vips.mark_all();
         }
         match input {
@@ -52,6 +52,8 @@ impl Engine {
                     vip.leftovers.report_connections(connections, &vip.facts(&view), &view, outbox);
                 }
             }
+            Input::UnmanagedAddress { vip, place }
+                if self.vips.get(vip).is_some_and(|vip| vip.conflicts.has_unmanaged(place.as_deref())) => {}
             Input::UnmanagedAddress { vip, place } => {
                 let Parts { view, vips, outbox, .. } = self.parts(now);
                 if let Some(vip) = vips.change(vip)
@@ -72,6 +74,7 @@ impl Engine {
                     self.change_vip(vip, now, |vip, _, _| vip.reachability.note_traffic(traffic, now));
                 }
             }
+            Input::LinksDown(_) if self.is_repetition(&input) => {}
             Input::LinksDown(all) => {
                 let mut all: BTreeMap<VipId, String> = all.into_iter().collect();
                 for router in self.routers.iter_mut() {
@@ -173,6 +176,24 @@ impl Engine {
         }
     }
 
+    /// Whether the input only says what this node knows. These come with each change of the settings.
+    fn is_repetition(&self, input: &Input) -> bool {
+        match input {
+            Input::Names(names) => {
+                let known = &self.election.names;
+                names.len() == known.len() && names.iter().all(|(node, name)| known.get(node) == Some(name))
+            }
+            Input::NewWitnesses(nodes) => *nodes == self.election.new_witnesses,
+            Input::Abstaining(voters) => *voters == self.election.abstaining,
+            Input::Voters(set) => self.election.voters.has_only(set),
+            Input::LinksDown(all) => {
+                let has_no_router = self.routers.iter().next().is_none();
+                all.is_empty() && has_no_router && self.vips.iter().all(|vip| vip.link_down().is_none())
+            }
+            _ => false,
+        }
+    }
+
     fn receive_message(&mut self, from: NodeId, message: Message, now: Instant) {
         if self.election.voters.is_removed(from) {
             return;
@@ -222,11 +243,7 @@ impl Engine {
             Message::Findings(findings) => self.receive_findings(from, findings, now),
             Message::GatewaySilent(check) => self.send_gateway_answer(from, check, now),
             Message::GatewayAnswered(answer) => self.receive_gateway_answer(&answer, now),
-            Message::Ports(report) => {
-                if self.election.peers.set_ports(from, report) {
-                    self.vips.mark_all();
-                }
-            }
+            Message::Ports(report) => self.receive_ports(from, report, now),
             Message::TestMe => self.node.ports.test_for(from, now),
             Message::Tested { has_passed } => self.node.ports.trial.on_reply(from, has_passed),
             Message::Reach(reach) => self.receive_reach(from, reach, now),

@@ -1,5 +1,6 @@
 //! Keeps [`Listening`](crate::node::listening::Listening) up to date, and exchanges the VIPs' ports with the other nodes.
 
+use crate::election::peers::Peer;
 use crate::interface::KnownPorts;
 use crate::interface::checks::Track;
 use crate::interface::reach::{PortConfig, WEB_PORTS};
@@ -7,6 +8,7 @@ use crate::node::listening::{OwnPorts, Situation, Source};
 use crate::reach::ports::TRY_INTERVAL;
 use crate::time::Instant;
 use crate::view::View;
+use crate::vip::Vip;
 use crate::{Action, Engine};
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::ports::{PortReport, PortState};
@@ -173,6 +175,26 @@ impl Engine {
             for to in self.election.listeners() {
                 self.repeat_ports(to);
             }
+        }
+    }
+
+    /// Notes another node's report, and makes the VIPs due for which it has news.
+    pub(crate) fn receive_ports(&mut self, from: NodeId, report: PortReport, now: Instant) {
+        let before = self.election.peers.get(from).and_then(Peer::ports);
+        let changed = before.map(|before| {
+            let all = self.vips.iter().map(Vip::id);
+            all.filter(|vip| before.of(*vip) != report.of(*vip)).collect()
+        });
+        if !self.election.peers.set_ports(from, report) {
+            return;
+        }
+
+        match changed {
+            Some(changed) => {
+                self.vips.mark_facts(changed);
+                self.update_listening(now);
+            }
+            None => self.vips.mark_all(),
         }
     }
 

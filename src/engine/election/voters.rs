@@ -126,6 +126,11 @@ impl Voters {
         self.stamp
     }
 
+    /// Whether this node acts by the set, and has prepared no other one.
+    pub(crate) fn has_only(&self, set: &VoterSet) -> bool {
+        set.stamp() == self.stamp && self.prepared.is_none()
+    }
+
     /// When this node began to act by [`Voters::set`].
     #[must_use]
     pub(crate) fn adopted_at(&self) -> Instant {

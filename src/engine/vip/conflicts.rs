@@ -289,6 +289,11 @@ impl Conflicts {
         self.unmanaged.clone().map(Ineligible::Unmanaged)
     }
 
+    /// Whether the last [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress) had this `place`.
+    pub(crate) fn has_unmanaged(&self, place: Option<&str>) -> bool {
+        self.unmanaged.as_deref() == place
+    }
+
     /// Handles [`Input::UnmanagedAddress`](crate::Input::UnmanagedAddress). Returns true if `place` has changed.
     pub(crate) fn set_unmanaged(
         &mut self,

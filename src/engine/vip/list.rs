@@ -211,7 +211,11 @@ impl Vips {
         if Decider::of(view).is_pair() && ids.iter().any(|id| self.get(*id).is_none()) {
             self.mark_all();
         }
+        self.mark_facts(ids);
+    }
 
+    /// Makes these VIPs due, because the facts of their rankings have changed.
+    pub(crate) fn mark_facts(&mut self, ids: Vec<VipId>) {
         for id in ids {
             if let Some(vip) = self.change(id) {
                 vip.memo.clear();

@@ -205,8 +205,9 @@ impl<D: Document> ChangeQueue<D> {
         self.due = None;
         while let Some(request) = self.requests.front() {
             let document = self.consensus.document();
-            let next = match (request.change)(document) {
-                _ if document.contains_change(request.id) => Ok(None),
+            let is_decided = document.contains_change(request.id);
+            let next = if is_decided { Ok(None) } else { (request.change)(document) };
+            let next = match next {
                 Ok(Some(_)) if now >= request.since + TIMEOUT => Err(self.undecided()),
                 result => result.map_err(Failure::Refused),
             };
