@@ -19,6 +19,7 @@ const GRACE: Duration = Duration::from_millis(500);
 /// A node that has just released or requested a VIP only says with its next regular advert that it is ready again.
 const READY_AGAIN_MS: u64 = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Another node that does not answer within this time is not asked again.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of other nodes to ask. Each one sends its whole state.
@@ -26,24 +27,28 @@ const MAX_PEERS: usize = 8;
 
 /// Waits for the effect if `code`, the exit code of a change, is 0. Returns `code`. `node`: the node that was changed.
 pub(super) fn after(code: u8, node: Option<&str>, socket: &Path) -> u8 {
-    if code == 0 {
-        wait(node, socket);
+    if code == 0
+        && let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT)
+    {
+        wait(node, &snapshot.members, socket);
     }
     code
 }
 
 /// Waits until no VIP is about to get a new owner, and the nodes agree. The change is made, so a timeout is only a warning.
-pub(super) fn wait(node: Option<&str>, socket: &Path) {
-    let Some(mut watch) = Watch::new(node, socket) else { return };
+pub(super) fn wait(node: Option<&str>, members: &[Member], socket: &Path) {
+    let mut watch = Watch::new(node, members, socket);
 
     let unfinished = prompt::waiting("until the change has taken effect", || {
         loop {
+            let asked_at = Instant::now();
             let pending = watch.pending()?;
             let waited = watch.began.elapsed();
             if waited >= TIMEOUT {
                 return Some(pending);
             }
-            std::thread::sleep(POLL_INTERVAL.max(waited / 20));
+            // With many VIPs, the questions would keep the daemons from making the change.
+            std::thread::sleep(POLL_INTERVAL.max(waited / 20).max(asked_at.elapsed().min(MAX_POLL_INTERVAL)));
         }
     });
 
@@ -66,11 +71,11 @@ struct Watch<'a> {
 }
 
 impl<'a> Watch<'a> {
-    fn new(node: Option<&str>, socket: &'a Path) -> Option<Watch<'a>> {
-        let mut members = control::snapshot(socket, ANSWER_TIMEOUT).ok()?.members;
+    fn new(node: Option<&str>, members: &[Member], socket: &'a Path) -> Watch<'a> {
+        let mut members = Vec::from_iter(members);
         members.retain(|member| !member.is_self && member.state == MemberState::Alive);
         members.sort_by_key(|it| (Some(it.name.as_str()) != node, it.vips.is_empty(), !it.voter));
-        let peers = members.into_iter().take(MAX_PEERS).map(|member| member.name).collect();
+        let peers = members.into_iter().take(MAX_PEERS).map(|member| member.name.clone()).collect();
 
         let mut undelayed = BTreeSet::new();
         if let Some(paths) = absent::PATHS.get()
@@ -80,7 +85,7 @@ impl<'a> Watch<'a> {
             undelayed.extend(vips.map(|vip| vip.name.clone()));
         }
 
-        Some(Watch { socket, began: Instant::now(), peers, undelayed })
+        Watch { socket, began: Instant::now(), peers, undelayed }
     }
 
     /// Describes what is still to come. `None`: nothing, or this node cannot know.
@@ -115,7 +120,7 @@ impl<'a> Watch<'a> {
 
     /// Describes a VIP that its owner is about to hand over.
     fn switchover(&self, own: &Snapshot, is_early: bool) -> Option<String> {
-        // A ranking costs the daemon a snapshot, so one VIP stands for all that are placed alike.
+        // Each ranking is a request, so one VIP stands for all that are placed alike.
         let mut asked = BTreeSet::new();
 
         for vip in own.vips.iter().filter(|vip| vip.state == VipState::Active && !is_router(vip)) {

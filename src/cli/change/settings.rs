@@ -328,7 +328,7 @@ pub(in crate::cli) fn change(request: SettingsRequest, force: Force, socket: &Pa
     };
     match ask::wait_until(socket, "all alive members use the new settings", is_used_by_all, || ()) {
         Ok(Some(snapshot)) => {
-            super::effect::wait(None, socket);
+            super::effect::wait(None, &snapshot.members, socket);
             for remark in remarks(&snapshot).iter().filter(|remark| !before.contains(remark)) {
                 print::error(&printable(remark));
             }

@@ -6,7 +6,7 @@ use crate::cli::output::print::{self, Output};
 use crate::cli::output::prompt::Confirmation;
 use crate::cli::show::status;
 use crate::cli::{ANSWER_TIMEOUT, Paths, ask, complete, config_parser, fail};
-use crate::config::{self, Announce, Config, Placement, key, vip_section};
+use crate::config::{self, Announce, Config, Node, Placement, key, vip_section};
 use crate::io::api::control;
 use crate::io::cloud;
 use crate::io::sys::netlink;
@@ -228,12 +228,13 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
             let detected = || cloud::detect().map(Announce::Cloud);
             let announce = cloud.or(*announce).or_else(of_first_vip).or_else(detected).unwrap_or_default();
             let placement = placement.placement();
+            let node = config.as_ref().map(|config| &config.node);
             let keys = match interface {
                 Some(_) if announce.is_routed() => {
                     return fail(&"a VIP that a cloud or BGP moves is always on lo; remove --interface");
                 }
                 None if announce.is_routed() => Ok(announce.to_toml()),
-                named => find_interface(addresses, named.as_deref(), &placement, paths, *force)
+                named => find_interface(addresses, named.as_deref(), &placement, node, socket, *force)
                     .map(|keys| keys + &announce.to_toml()),
             };
             let keys = match keys {
@@ -323,6 +324,7 @@ fn find_line() -> String {
 }
 
 /// Checks the addresses of a new VIP, and returns the keys that put it on the right interface. `named`: `--interface`.
+/// `node`: this node, if its configuration can be read.
 ///
 /// # Errors
 /// Prints the reason and returns the exit code if a host already answers for an address, or if this node could own the VIP
@@ -331,12 +333,13 @@ fn find_interface(
     addresses: &[IpNet],
     named: Option<&str>,
     placement: &Placement,
-    paths: &Paths,
+    node: Option<&Node>,
+    socket: &Path,
     force: bool,
 ) -> Result<String, u8> {
-    let snapshot = ask::snapshot(&paths.socket, None)?;
-    let node = paths.load().ok().map(|config| config.node).filter(|node| node.role == Role::Member);
-    let default = node.as_ref().and_then(|node| node.interface.as_deref());
+    let snapshot = ask::snapshot(socket, None)?;
+    let node = node.filter(|node| node.role == Role::Member);
+    let default = node.and_then(|node| node.interface.as_deref());
     // On the loopback interface, no other host can answer for the address.
     if named.or(default) == Some("lo") {
         return Ok(named.map(interface_line).unwrap_or_default());
@@ -349,7 +352,7 @@ fn find_interface(
         print::error(&format!("warning: {text}"));
         Ok(())
     };
-    if let (Some(name), Some(node)) = (named, &node)
+    if let (Some(name), Some(node)) = (named, node)
         && placement.allows(&node.name)
         && netlink::index_of(name).is_none()
     {
@@ -359,7 +362,7 @@ fn find_interface(
         ))?;
     }
 
-    let found = node.as_ref().and_then(|_| new_vip::interface(addresses, default));
+    let found = node.and_then(|_| new_vip::interface(addresses, default));
     let on = named.or(found.as_deref()).or(default).filter(|_| node.is_some());
     // Addresses of nodes are left to the daemon, which refuses them with a better message.
     let is_node = |ip: &_| snapshot.members.iter().any(|member| member.address.ip() == *ip);

@@ -124,13 +124,11 @@ impl ControlApi {
             Request::Forced(_) => Response::Error("this request cannot be forced".into()),
             Request::History => Response::History(versions::completed(&self.node, &self.remote).await),
             Request::WasUnchanged => Response::WasUnchanged(versions::was_unchanged(&self.node)),
-            Request::Ranking { vip } => {
-                let Some(snapshot) = self.status.snapshot().await else {
-                    return Response::Error(NO_ANSWER.into());
-                };
-                let found = snapshot.vips.into_iter().find(|row| row.name == vip);
-                Response::Ranking(found.map(|row| row.ranking).unwrap_or_default())
-            }
+            Request::Ranking { vip } => match self.node.core.ask(|answer| ToCore::Ranking(vip, answer)).await
+            {
+                Some(ranking) => Response::Ranking(ranking),
+                None => Response::Error(NO_ANSWER.into()),
+            },
             Request::Sites => match self.node.core.ask(ToCore::Sites).await {
                 Some(overview) => Response::Sites(overview.table().clone()),
                 None => Response::Error(NO_ANSWER.into()),

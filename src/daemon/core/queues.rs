@@ -9,6 +9,7 @@ use crate::io::vrrp::virtual_macs::InterfaceResult;
 use bytes::Bytes;
 use haclusterd_proto::control::{Forecast, NodeCommand, Snapshot, VoterRequest};
 use haclusterd_proto::problem::Problem;
+use haclusterd_proto::ranking::Rank;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -59,6 +60,7 @@ pub(in crate::daemon) enum ToCore {
     /// An interface with a virtual MAC address is ready, or could not be created.
     InterfaceResult(InterfaceResult),
     Snapshot(oneshot::Sender<(Snapshot, Vec<Problem>)>),
+    Ranking(String, oneshot::Sender<Arc<[Rank]>>),
     Instances(oneshot::Sender<BTreeMap<VipId, engine::vrrp::InstanceReport>>),
     /// An operator's command, and where to send the result.
     Voters(VoterRequest, oneshot::Sender<CommandResult>),

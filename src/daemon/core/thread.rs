@@ -456,6 +456,7 @@ impl Core {
             }
             ToCore::HttpSockets(sockets) => self.executor.set_http_sockets(sockets),
             ToCore::Snapshot(answer) => drop(answer.send(self.snapshot())),
+            ToCore::Ranking(vip, answer) => drop(answer.send(self.engine.ranking(&vip, clock::now()))),
             ToCore::Instances(answer) => drop(answer.send(self.engine.instance_reports(clock::now()))),
             ToCore::Voters(request, answer) => {
                 let result = self.engine.validate_voter_request(&request, clock::now()).map(|(_, text)| text);

@@ -19,9 +19,11 @@ use haclusterd_proto::cluster::Step;
 use haclusterd_proto::control::{Cluster, Event, Health, Member, MemberState, Mode, SCHEMA, Snapshot};
 use haclusterd_proto::member::MemberRecord;
 use haclusterd_proto::problem::Problem;
+use haclusterd_proto::ranking::Rank;
 use haclusterd_proto::{Level, NodeId};
 use members::MemberList;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use warnings::Warnings;
 
 /// A failure is reported as shared for this long after the last other node has had it.
@@ -78,6 +80,14 @@ impl Engine {
         }
         self.forecaster(&view).complete(&mut snapshot.vips);
         (snapshot, Warnings::new(&view, &self.vips, &self.routers).all())
+    }
+
+    /// The candidates of the VIP with this name, as in a snapshot. Empty if there is no such VIP.
+    #[must_use]
+    pub fn ranking(&self, name: &str, now: Instant) -> Arc<[Rank]> {
+        let Ok(vip) = self.vips.named(name) else { return Arc::default() };
+        let view = self.view(now);
+        self.routers.with_master(vip.id(), vip.status(&view), &view, &self.vips).ranking
     }
 
     /// The VIPs and virtual routers, as keepalived's monitoring knows its instances.
