@@ -57,6 +57,8 @@ pub struct Config {
     pub lacks: Vec<String>,
     /// Notify programs that the cluster settings name for a VIP. They do not run, because any member could choose them.
     pub withheld: Vec<(VipId, Notify)>,
+    /// The names of those VIPs of the file that have notify programs, but are not in the cluster settings.
+    pub unused_notify: Vec<String>,
     /// The values of the file that only repeat the cluster settings, or once did.
     pub copies: Copies,
     /// New timers of the cluster settings that take effect at the next start. `None`: the timers have not changed.

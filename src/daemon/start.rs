@@ -62,6 +62,8 @@ pub(crate) struct Configured {
     pub reader: Reader,
     /// What a reload or a start would make of an edit of the file, or why it would be refused. `None`: there is no edit.
     pub edited: Option<Result<Edited, String>>,
+    /// `[cluster]` and `[[vip]]` of the file are as this node has last applied them.
+    pub is_applied: bool,
     applied: Applied,
     /// The state directory has `applied`.
     is_stored: bool,
@@ -91,8 +93,9 @@ impl Configured {
         // Without settings, all of the file is in force.
         let known = stored.clone().filter(|_| settings.is_some());
         let used_before = settings.as_ref().filter(|_| state::applied::has_earlier_release_run(state_dir));
+        let shared = Shared::extract(&file);
         let applied = match known {
-            Some(known) if known.shared == Shared::extract(&file) => known.after(&file),
+            Some(known) if known.shared == shared => known.after(&file),
             Some(known) => known,
             None => state::inherited::as_found(&file, used_before),
         };
@@ -116,8 +119,11 @@ impl Configured {
                 advice.push(warning);
             }
         }
-        let edited =
-            settings.as_ref().and_then(|settings| reader.edited(&applied, &file, settings).transpose());
+        let is_applied = applied.shared == shared;
+        let edited = match &settings {
+            Some(settings) if !is_applied => reader.edited(&applied, &file, settings).transpose(),
+            _ => None,
+        };
         let (config, advice) = match (parsed, &edited) {
             // The rest waits for the cluster. Timers cannot, because they only change at a start.
             (Ok((mut config, advice)), Some(Ok(edited)))
@@ -135,13 +141,7 @@ impl Configured {
         };
         reader.copies = config.copies.clone();
         let is_stored = stored.as_ref() == Some(&applied);
-        Ok(Configured { config, advice, file, settings, reader, edited, applied, is_stored })
-    }
-
-    /// Whether `[cluster]` and `[[vip]]` of the file are as this node has last applied them.
-    #[must_use]
-    pub(crate) fn is_applied(&self) -> bool {
-        self.applied.shared == Shared::extract(&self.file)
+        Ok(Configured { config, advice, file, settings, reader, edited, is_applied, applied, is_stored })
     }
 
     /// Judges the file as a reload does.
@@ -234,7 +234,8 @@ impl Start {
         state::rejoined::adopt(&options.state_dir)?;
         let Files { configured, identity, cluster, migration, unreadable, saved_state } =
             Files::read(&options)?;
-        let Configured { config, advice, file, settings, reader, edited, applied, is_stored } = configured;
+        let Configured { config, advice, file, settings, reader, edited, applied, is_stored, .. } =
+            configured;
         for advice in advice.into_iter().chain(config.outdated_copies(&file)) {
             tracing::warn!("{advice}");
         }

@@ -96,6 +96,11 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
             return fail(&format!("{error}{}", note.unwrap_or_default()));
         }
     };
+    let runs_checks = args.run || !args.names.is_empty();
+    // This test mostly waits for the kernel, so it runs beside the rest.
+    let role = configured.config.node.role;
+    let kernel_test = (!runs_checks).then(|| std::thread::spawn(move || kernel_lacks(role)));
+
     if let Some(why) = args.daemon.and_then(|_| reload::harm_of_restart(&configured, snapshot.clone()?)) {
         return fail(&why);
     }
@@ -104,8 +109,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         Ok(found) => warnings.extend(found),
         Err(why) => refusal = refusal.or(Some(why)),
     }
-    let is_applied = configured.is_applied();
-    let Configured { mut config, mut advice, edited, file, settings, reader, .. } = configured;
+    let Configured { mut config, mut advice, edited, file, settings, reader, is_applied, .. } = configured;
     let needless = match &settings {
         Some(settings) if is_applied => {
             config.needless_lines(&file, |text| Some(reader.parse(text, Some(settings)).ok()?.0))
@@ -116,9 +120,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     let mut in_force = settings.as_ref().map(|settings| settings.text.clone()).unwrap_or_default();
     match refusal.map(Err).or(edited) {
         // The daemon would start, but without the edit.
-        Some(Err(refusal)) if args.daemon.is_some() || args.run || !args.names.is_empty() => {
-            warnings.push(refusal)
-        }
+        Some(Err(refusal)) if args.daemon.is_some() || runs_checks => warnings.push(refusal),
         Some(Err(refusal)) => return fail(&refusal),
         Some(Ok(edited)) => {
             let step = if edited.edit.changes_timers() { "restart" } else { "reload" };
@@ -137,14 +139,14 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     notes.extend(overrides.iter().map(|key| format!("{key}: the file overrides the cluster settings")));
     notes.extend(config.outdated_copies(&file));
     notes.extend(config.copies.ignored());
-    notes.extend(config.unused_parts(&file));
+    notes.extend(config.unused_parts());
     let known: Vec<&str> = config.checks.iter().map(|check| check.name.as_str()).collect();
     if let Some(name) = args.names.iter().find(|name| !known.contains(&name.as_str())) {
         return fail(&format!("there is no check {name}; the checks are: {}", known.join(", ")));
     }
     let about_checks = config.named_checks_advice();
     config.checks.retain(|check| args.names.is_empty() || args.names.contains(&check.name));
-    if args.run || !args.names.is_empty() {
+    if runs_checks {
         for warning in about_checks {
             print::error(&format!("warning: {warning}"));
         }
@@ -158,7 +160,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         local::missing_interfaces(&config),
         local::missing_addresses(&config.node),
         Vec::from_iter(local::missing_web_address(&config)),
-        kernel_lacks(&config),
+        kernel_test.map(|test| test.join().unwrap_or_default()).unwrap_or_default(),
         programs::problems(&config),
     ]
     .concat();
@@ -178,8 +180,8 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
 }
 
 /// Warnings about features that the kernel lacks. A witness needs none of them.
-pub(in crate::cli) fn kernel_lacks(config: &Config) -> Vec<String> {
-    if config.node.role == Role::Member { fence::missing_features() } else { Vec::new() }
+pub(in crate::cli) fn kernel_lacks(role: Role) -> Vec<String> {
+    if role == Role::Member { fence::missing_features() } else { Vec::new() }
 }
 
 /// Returns the configuration, and the warnings about the state directory. Unless `needs_state` is set, a state that is

@@ -7,9 +7,17 @@ mod tests;
 
 use crate::config::{Config, Fault};
 use haclusterd_proto::Level;
+use std::collections::BTreeMap;
 use std::ops::Deref;
+use std::sync::LazyLock;
 pub(crate) use table::*;
 use toml::de::DeValue;
+
+/// The parsed defaults, by their texts. Each `[[vip]]` needs several.
+static DEFAULTS: LazyLock<BTreeMap<&str, DeValue<'static>>> = LazyLock::new(|| {
+    let texts = all().filter_map(|key| key.default);
+    texts.filter_map(|text| Some((text, DeValue::parse(text).ok()?.into_inner()))).collect()
+});
 
 /// The type of a key: checks a TOML value, and converts it.
 pub(crate) type Parser<T> = fn(&DeValue<'_>) -> Result<T, Fault>;
@@ -128,7 +136,7 @@ impl<T> Key<Parser<T>> {
     /// # Panics
     /// If the row has no valid default.
     pub(crate) fn default_value(&self) -> T {
-        let value = self.default.and_then(|text| (self.parser)(DeValue::parse(text).ok()?.get_ref()).ok());
+        let value = self.default.and_then(|text| (self.parser)(DEFAULTS.get(text)?).ok());
         value.unwrap_or_else(|| panic!("{} has no valid default", self.path))
     }
 }

@@ -57,7 +57,7 @@ pub(in crate::config) fn config(
     let mut seen = node.as_ref().map(Seen::new).unwrap_or_default();
     let mut vips = vips(&mut file, &mut problems, node.as_ref(), &mut seen);
     let (mut shared_tables, mut withheld) = (DeTable::new(), Vec::new());
-    let mut copies = Copies::default();
+    let (mut copies, mut unused_notify) = (Copies::default(), Vec::new());
     let mut vip_instances = hooks::instances(&mut file, &mut problems);
     if let Some((settings, node)) = settings.zip(node.as_ref()) {
         let shared = for_node::read(settings, node, &vips, &programs_beside(path), past)?;
@@ -70,6 +70,7 @@ pub(in crate::config) fn config(
         }
         (cluster, vips, seen) = (Some(shared.cluster), shared.vips, shared.seen);
         (shared_tables, withheld, copies) = (shared.tables, shared.withheld, shared.copies);
+        unused_notify = shared.unused_notify;
     }
     let routers = vrrp::routers(&mut file, &mut problems, node.as_ref(), &mut seen);
     let is_member = node.as_ref().is_some_and(|node| node.role == Role::Member);
@@ -135,6 +136,7 @@ pub(in crate::config) fn config(
         settings: settings.map_or(0, ParsedSettings::version),
         lacks,
         withheld,
+        unused_notify,
         copies,
         later: None,
     });

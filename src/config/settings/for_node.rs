@@ -22,6 +22,8 @@ pub(super) struct ClusterSettings<'t> {
     pub tables: DeTable<'t>,
     /// See [`crate::config::Config::withheld`].
     pub withheld: Vec<(VipId, Notify)>,
+    /// See [`crate::config::Config::unused_notify`].
+    pub unused_notify: Vec<String>,
     /// Those of routes and rules.
     pub copies: Copies,
 }
@@ -57,8 +59,16 @@ pub(super) fn read<'t>(
 
     let mut copies = Copies::default();
     let own = &copies.compare_routing(past, own, &vips);
+    let counterparts = counterparts(&vips, own);
+    let mut unused_notify = Vec::new();
+    for (at, vip) in own.iter().enumerate() {
+        if vip.notify != Notify::default() && !counterparts.contains(&Some(at)) {
+            unused_notify.push(vip.name.clone());
+        }
+    }
+
     let mut withheld = Vec::new();
-    for (at, vip) in counterparts(&vips, own).into_iter().zip(&mut vips) {
+    for (at, vip) in counterparts.into_iter().zip(&mut vips) {
         let alert = Notify { alert: vip.notify.alert, ..Notify::default() };
         let notify = Notify { alert: false, ..std::mem::replace(&mut vip.notify, alert) };
         (vip.has_own_interface, vip.has_own_routes, vip.has_own_rules) = (false, false, false);
@@ -77,6 +87,7 @@ pub(super) fn read<'t>(
         seen,
         tables,
         withheld,
+        unused_notify,
         copies,
     }))
 }

@@ -1,7 +1,6 @@
 //! Finds the lines that a node's file can lose, because the cluster settings decide their values, or because no VIP uses them.
 
 use super::{edit, inherit, shared};
-use crate::config::hooks::Notify;
 use crate::config::{Config, Vip, cluster_and_vips, counterparts, key};
 use haclusterd_proto::Role;
 use std::ops::Range;
@@ -72,9 +71,9 @@ impl Config {
         edit::shortened(self.outdated_routing(file, root.get_ref()).into_iter().map(note).collect())
     }
 
-    /// Notes about checks that count for no VIP, and about notify programs in `file` whose VIP is gone.
+    /// Notes about checks that count for no VIP, and about notify programs in the file whose VIP is gone.
     #[must_use]
-    pub(crate) fn unused_parts(&self, file: &str) -> Vec<String> {
+    pub(crate) fn unused_parts(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if self.node.role == Role::Witness || self.vips.is_empty() {
             return notes;
@@ -93,21 +92,22 @@ impl Config {
                 ));
             }
         }
-        let own = cluster_and_vips(file, "".as_ref()).map(|(_, vips)| vips).unwrap_or_default();
-        let used = counterparts(&self.vips, &own);
-        for (at, vip) in own.iter().enumerate() {
-            if vip.notify != Notify::default() && !used.contains(&Some(at)) {
-                notes.push(format!(
-                    "the notify programs of {} never run, because no VIP has its addresses; correct the file",
-                    vip.name
-                ));
-            }
+        for vip in &self.unused_notify {
+            notes.push(format!(
+                "the notify programs of {vip} never run, because no VIP has its addresses; correct the file"
+            ));
         }
         notes
     }
 
     /// Deleting a list that agrees with the settings would remove it from them too, so only the others are needless.
     fn outdated_routing(&self, file: &str, root: &DeTable<'_>) -> Vec<Part> {
+        let keys = [key::vip::ROUTES.name(), key::vip::RULES.name()];
+        let has_routing =
+            |vip: &Spanned<DeValue<'_>>| keys.iter().any(|key| vip.get_ref().get(key).is_some());
+        if !tables(root, "vip").iter().any(has_routing) {
+            return Vec::new();
+        }
         let Ok((_, own)) = cluster_and_vips(file, "".as_ref()) else { return Vec::new() };
 
         let mut parts = Vec::new();
@@ -126,6 +126,7 @@ impl Config {
         let mut config = Config {
             vips: self.vips.iter().map(plain).collect(),
             copies: Default::default(),
+            unused_notify: Vec::new(),
             ..self.clone()
         };
         config.checks.sort_by(|a, b| a.name.cmp(&b.name));

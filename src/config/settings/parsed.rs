@@ -5,8 +5,9 @@
 
 use super::{for_node, shared};
 use crate::config::error::Problems;
-use crate::config::parse::syntax;
-use crate::config::{Cluster, ConfigError, Vip};
+use crate::config::parse::section::Section;
+use crate::config::parse::{cluster, syntax};
+use crate::config::{Cluster, ConfigError, Vip, key};
 use haclusterd_proto::settings::Settings;
 use std::path::{Path, PathBuf};
 use toml::de::{DeTable, DeValue};
@@ -55,6 +56,14 @@ impl<'t> ParsedSettings<'t> {
     /// If these tables have mistakes.
     pub(crate) fn cluster_and_vips(&self) -> Result<(Cluster, Vec<Vip>), ConfigError> {
         for_node::shared_tables(&self.root, Problems::new(self.text, Path::new(LABEL)))
+    }
+
+    /// `[cluster]`. `None`: it has mistakes.
+    pub(crate) fn cluster(&self) -> Option<Cluster> {
+        let mut problems = Problems::new(self.text, Path::new(LABEL));
+        let mut table = Section::of_file(&self.root).table(&mut problems, key::root::CLUSTER);
+        let cluster = cluster::read(&mut table, &mut problems);
+        problems.into_result(cluster).ok()
     }
 
     /// The name and the keys of each check.

@@ -16,6 +16,7 @@ use toml::Value;
 #[derive(Debug)]
 pub(crate) struct Sources<'c> {
     config: &'c Config,
+    file_text: &'c str,
     file: toml::Table,
     settings: toml::Table,
 }
@@ -23,9 +24,10 @@ pub(crate) struct Sources<'c> {
 impl Sources<'_> {
     /// `settings`: empty if there are none.
     #[must_use]
-    pub(crate) fn new<'c>(config: &'c Config, file: &str, settings: &str) -> Sources<'c> {
+    pub(crate) fn new<'c>(config: &'c Config, file: &'c str, settings: &str) -> Sources<'c> {
         Sources {
             config,
+            file_text: file,
             file: file.parse().unwrap_or_default(),
             settings: settings.parse().unwrap_or_default(),
         }
@@ -50,7 +52,7 @@ impl Sources<'_> {
         }
         tables.push(shared.finish("cluster", false));
         let own_vips =
-            cluster_and_vips(&self.file.to_string(), "".as_ref()).map(|(_, vips)| vips).unwrap_or_default();
+            cluster_and_vips(self.file_text, "".as_ref()).map(|(_, vips)| vips).unwrap_or_default();
         let own_tables: Vec<&Value> = list(&self.file, "vip").collect();
         for ((vip, written), at) in
             vips.iter().zip(list(self.shared_text(), "vip")).zip(counterparts(vips, &own_vips))

@@ -4,6 +4,7 @@ use super::cluster_document::ClusterDocument;
 use super::{releases, tokens};
 use crate::daemon::core::queues::{QueueSender, ToCore};
 use crate::daemon::handles::Handles;
+use crate::daemon::settings::offer::FileOffer;
 use crate::engine::membership;
 use crate::io::cluster::join::{JoinServer, Offer};
 use crate::io::locked;
@@ -26,7 +27,7 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// `for_file`: what a new node gets for its configuration file.
-pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) -> Arc<JoinServer> {
+pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<FileOffer>>) -> Arc<JoinServer> {
     let (document, directory) = (node.document.clone(), node.directory.clone());
     let (key_source, dir) = (document.clone(), node.state_dir.clone());
     let key = move |id| {
@@ -80,7 +81,7 @@ pub(in crate::daemon) fn server(node: &Handles, for_file: Arc<Mutex<String>>) ->
         let mut peers = if uses_second { directory.second_addresses() } else { Vec::new() };
         peers.push(me);
         peers.extend(directory.addresses());
-        Offer { peers, settings: locked(&for_file).clone() }
+        Offer { peers, settings: locked(&for_file).text() }
     };
     Arc::new(JoinServer::new(Box::new(key), Box::new(admit), Box::new(offer)))
 }

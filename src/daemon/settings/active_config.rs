@@ -1,6 +1,7 @@
 //! The configuration that is in force, with the file and the cluster settings from which it was made. A node applies a new
 //! version of the settings completely, or not at all if it does not fit this node.
 
+use super::offer::FileOffer;
 use super::{Checker, Reader};
 use crate::config::settings::show::Sources;
 use crate::config::{self, Config, Membership, Source};
@@ -37,7 +38,7 @@ pub(in crate::daemon) struct ActiveConfig {
     /// A note about the file on the disk. `None`: a reload would change nothing.
     waiting_edit: Option<String>,
     /// What a joining node gets for its file.
-    offer: Arc<Mutex<String>>,
+    offer: Arc<Mutex<FileOffer>>,
     workers: Workers,
     reports: Arc<Reports>,
     receivers: Arc<Receivers>,
@@ -89,7 +90,7 @@ impl ActiveConfig {
         self.settings.as_ref()
     }
 
-    pub(crate) fn offer(&self) -> Arc<Mutex<String>> {
+    pub(crate) fn offer(&self) -> Arc<Mutex<FileOffer>> {
         self.offer.clone()
     }
 
@@ -250,7 +251,7 @@ impl ActiveConfig {
             let problems = all.iter().map(|advice| ProblemKind::CloudNotConfigured { advice }.into());
             reports.set(Finder::CloudDetection, problems.collect());
         });
-        *locked(&self.offer) = self.reader.offer(&self.file, &self.config, self.settings());
+        *locked(&self.offer) = FileOffer::new(&self.file, &self.config, self.settings());
         self.update_report();
     }
 
@@ -261,7 +262,7 @@ impl ActiveConfig {
         notes.extend(self.config.copies.ignored());
         if !self.file.is_empty() && self.config.node.role == Role::Member {
             problems.extend(self.config.detached_hooks());
-            notes.extend(self.config.unused_parts(&self.file));
+            notes.extend(self.config.unused_parts());
             notes.extend(self.config.unchecked_vips());
         }
         self.reports.set_file(&self.sources(), problems, notes);

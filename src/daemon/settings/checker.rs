@@ -92,9 +92,19 @@ impl Checker {
             }
             _ => why,
         })?;
-        let known = present.map(|config| self.remarks(&config)).unwrap_or_default();
-        warnings.extend(self.remarks(&new).into_iter().filter(|remark| !known.contains(remark)));
+        let known = present.map(|config| remarks(&config)).unwrap_or_default();
+        warnings.extend(remarks(&new).into_iter().filter(|remark| !known.contains(remark)));
         Ok((next, warnings))
+    }
+
+    /// The text of the version that the request asks for, even if [`Checker::change`] would refuse it.
+    pub(crate) fn unchecked_text(
+        &self,
+        document: &Document,
+        request: &SettingsRequest,
+    ) -> Result<String, String> {
+        let present = parse(&document.settings).and_then(|settings| self.present(&settings));
+        self.next_text(document, request, present.as_ref())
     }
 
     /// The text of the version that the request asks for. `present`: this node's configuration before it.
@@ -139,17 +149,6 @@ impl Checker {
                 Ok(draft.to_string())
             }
         }
-    }
-
-    /// What `haclusterd check` says about a valid configuration.
-    fn remarks(&self, config: &Config) -> Vec<String> {
-        [
-            config.advice(),
-            config.lacks.clone(),
-            config.unused_parts(&self.file),
-            local::missing_interfaces(config),
-        ]
-        .concat()
     }
 
     /// The document after an edit of this node's file. `None`: it already has the edit.
@@ -206,6 +205,11 @@ impl Checker {
         }
         Ok((next, new))
     }
+}
+
+/// What `haclusterd check` says about a valid configuration.
+fn remarks(config: &Config) -> Vec<String> {
+    [config.advice(), config.lacks.clone(), config.unused_parts(), local::missing_interfaces(config)].concat()
 }
 
 fn parse(settings: &Settings) -> Result<ParsedSettings<'_>, String> {

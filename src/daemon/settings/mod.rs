@@ -2,6 +2,7 @@
 
 pub(super) mod active_config;
 mod checker;
+pub(super) mod offer;
 mod reader;
 pub(super) mod reload;
 mod replaced;

@@ -9,9 +9,6 @@ use crate::io::sys::local;
 use haclusterd_proto::settings::Settings;
 use std::net::IpAddr;
 
-/// Offered to a joining node instead of the shared tables, if it must copy them from the cluster settings.
-const COPY: &str = "# [cluster] and [[vip]] are in the cluster settings.\n";
-
 #[derive(Debug, Clone)]
 pub(crate) struct Reader {
     pub source: Source,
@@ -110,8 +107,7 @@ impl Reader {
         let (config, advice) = self.combine(file, Some(next)).map_err(|error| error.to_string())?;
         let change = SettingsChange::new(Some(&present), next);
 
-        let managers =
-            present.cluster_and_vips().map(|(cluster, _)| cluster.managed_from).unwrap_or_default();
+        let managers = present.cluster().map(|cluster| cluster.managed_from).unwrap_or_default();
         if let Some(change) = merged.changes.first()
             && !managers.is_empty()
             && !managers.contains(&config.node.name)
@@ -123,20 +119,6 @@ impl Reader {
             ));
         }
         Ok(Some(Edited { edit, merged, change, config, advice }))
-    }
-
-    /// What a joining node is offered for its file. While this node's file has all VIPs as they are in force, the operator
-    /// may work with files, so the new node's file gets them too.
-    pub(in crate::daemon) fn offer(
-        &self,
-        file: &str,
-        config: &Config,
-        settings: Option<&Settings>,
-    ) -> String {
-        let Some(settings) = settings else { return config.shared_toml() };
-        let own = Shared::of_file(file, self.source.path());
-        let has_all = own.is_ok_and(|own| !own.is_empty() && own.count() == config.vips.len());
-        if has_all && self.differences(file, &settings.text).is_empty() { COPY.into() } else { String::new() }
     }
 
     /// A line for each value of the file that is not in force, because the settings have another one.

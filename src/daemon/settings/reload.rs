@@ -365,8 +365,7 @@ impl Reloader {
                     .map(|line| format!("note: {line}")),
             );
         }
-        let notes =
-            [active.config().outdated_copies(active.file()), active.config().unused_parts(active.file())];
+        let notes = [active.config().outdated_copies(active.file()), active.config().unused_parts()];
         lines.extend(notes.concat().iter().map(|line| format!("note: {line}")));
         lines.join("\n")
     }

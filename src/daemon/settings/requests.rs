@@ -34,12 +34,12 @@ pub(in crate::daemon) async fn change(
     let text = match &request {
         SettingsRequest::Show | SettingsRequest::Apply { .. } | SettingsRequest::Overwrite { .. } => format!(
             "new cluster settings: {}",
-            summary(node, &checker, &request, &trial).unwrap_or("replaced".into())
+            summary(node, &checker, &request).unwrap_or("replaced".into())
         ),
         SettingsRequest::Undo { to, .. } => format!("new cluster settings, as in version {to}"),
         SettingsRequest::Add { .. } => format!("VIP added: {}", request.added_addresses().join(", ")),
         SettingsRequest::Set { name, .. } => {
-            let summary = summary(node, &checker, &request, &trial).unwrap_or_default();
+            let summary = summary(node, &checker, &request).unwrap_or_default();
             format!("VIP changed: {}", summary.strip_prefix("vip ").unwrap_or(name))
         }
         SettingsRequest::Remove { name } => format!("VIP removed: {name}"),
@@ -56,13 +56,13 @@ pub(in crate::daemon) async fn change(
 }
 
 /// What the request changes in the newest settings that this node has. `None`: it does not fit them.
-fn summary(node: &Handles, checker: &Checker, request: &SettingsRequest, trial: &Trial) -> Option<String> {
+fn summary(node: &Handles, checker: &Checker, request: &SettingsRequest) -> Option<String> {
     let present = &node.document.newest().document;
-    let (next, _) = checker.change(present, request, trial).ok()?;
+    let next = checker.unchecked_text(present, request).ok()?;
     let base = checker.base_text(present).ok()?;
 
     let before = ParsedSettings::of_text(&base).ok()?;
-    let after = ParsedSettings::parse(&next.settings).ok()?;
+    let after = ParsedSettings::of_text(&next).ok()?;
     Some(settle::summary(&before, &after))
 }
 

@@ -62,9 +62,7 @@ impl SettingsChange {
             differs: true,
             checks_before: BTreeMap::from_iter(before.checks()),
             checks_after,
-            kept_if_all_failed: before
-                .cluster_and_vips()
-                .is_ok_and(|(cluster, _)| !cluster.release_if_all_failed),
+            kept_if_all_failed: before.cluster().is_some_and(|cluster| !cluster.release_if_all_failed),
         }
     }
 }

@@ -21,7 +21,7 @@ pub(super) fn problems(config: &Config, state_dir: &Path) -> Vec<String> {
         .chain(local::missing_addresses(&config.node))
         .chain(local::missing_web_address(config))
         .chain(state_dir)
-        .chain(check::kernel_lacks(config))
+        .chain(check::kernel_lacks(config.node.role))
         .chain(firewall::saved_fence())
         .chain(of_interfaces(config))
         .chain(cloud::missing(config))

@@ -20,7 +20,7 @@ pub(super) fn run() -> u8 {
         Err(error) => return fail(&error),
     };
 
-    let mut problems = check::kernel_lacks(&config);
+    let mut problems = check::kernel_lacks(config.node.role);
     problems.extend(port_problem());
     problems.extend(check::broken_nginx_files(&config).map(|problem| problem.text));
     if problems.is_empty() {

@@ -74,18 +74,7 @@ impl Shared {
             id: vip.id,
             name: vip.name.clone(),
             interface: vip.interface.clone().filter(|_| !vip.announce.is_routed()),
-            is_only_for_host: written.as_table().is_some_and(|table| {
-                let mut others = table
-                    .keys()
-                    .filter(|key| {
-                        !key::find(&[key::vip::ALL], key).is_some_and(|key| key.is(Flag::Identifies))
-                    })
-                    .peekable();
-                (others.peek().is_some() || vip.addresses.iter().any(Address::is_placed))
-                    && others.all(|key| {
-                        is_host_key(key) || key::file_wins(key) && !table.contains_key(key::vip::NAME.name())
-                    })
-            }),
+            is_only_for_host: is_only_for_host(vip, written),
             has_own_source: vip
                 .routes
                 .iter()
@@ -123,10 +112,15 @@ impl Shared {
         file.to_string()
     }
 
-    /// The VIPs whose tables only have keys of one host. [`Shared::extract`] leaves these keys out.
+    /// The VIPs whose tables in a file only have keys of one host. [`Shared::extract`] leaves these keys out. Empty if the file has
+    /// mistakes.
     #[must_use]
-    pub(crate) fn only_for_host(&self) -> Vec<VipId> {
-        self.vips.iter().filter(|vip| vip.is_only_for_host).map(|vip| vip.id).collect()
+    pub(crate) fn only_for_host(file: &str) -> Vec<VipId> {
+        let Ok(file) = ParsedSettings::of_text(file) else { return Vec::new() };
+        let Ok((_, vips)) = file.cluster_and_vips() else { return Vec::new() };
+        let values = file.values();
+        let all = vips.iter().zip(values.get("vip").and_then(Value::as_array).into_iter().flatten());
+        all.filter(|(vip, written)| is_only_for_host(vip, written)).map(|(vip, _)| vip.id).collect()
     }
 
     /// Whether the text has neither `[cluster]` nor `[[vip]]`.
@@ -268,6 +262,17 @@ impl Table {
             && old.get(key::vip::ADDRESSES.name()) == present.get(key::vip::ADDRESSES.name());
         self.nets() == present.nets() && !removes_dev
     }
+}
+
+/// See [`SharedVip::is_only_for_host`]. `written`: the VIP's table.
+fn is_only_for_host(vip: &Vip, written: &Value) -> bool {
+    let Some(table) = written.as_table() else { return false };
+    let identifies = |key: &str| key::find(&[key::vip::ALL], key).is_some_and(|key| key.is(Flag::Identifies));
+    let has_name = table.contains_key(key::vip::NAME.name());
+
+    let mut others = table.keys().filter(|key| !identifies(key)).peekable();
+    (others.peek().is_some() || vip.addresses.iter().any(Address::is_placed))
+        && others.all(|key| is_host_key(key) || key::file_wins(key) && !has_name)
 }
 
 fn id_of(table: &Value) -> VipId {

@@ -9,7 +9,7 @@ fn shared(text: &str) -> Shared {
 
 /// The old file goes through the form in which a node stores it.
 fn merge(old: &str, new: &str, settings: &str) -> Result<Merged, String> {
-    Edit::new(&Shared::extract(old), &shared(old).only_for_host(), new, Path::new("h.toml"))
+    Edit::new(&Shared::extract(old), &Shared::only_for_host(old), new, Path::new("h.toml"))
         .unwrap()
         .merge(&ParsedSettings::of_text(settings).unwrap())
 }

@@ -28,7 +28,7 @@ impl Applied {
     pub(crate) fn after(&self, file: &str) -> Applied {
         Applied {
             shared: Shared::extract(file),
-            only_for_host: Shared::of_settings(file).map(|file| file.only_for_host()).unwrap_or_default(),
+            only_for_host: Shared::only_for_host(file),
             is_overtaken: false,
             inherited: self.inherited.clone(),
         }

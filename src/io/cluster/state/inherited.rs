@@ -77,6 +77,9 @@ pub(crate) fn refuse_new_programs(
 ) -> Result<(), String> {
     // Mistakes are reported when the settings are combined with the node's file.
     let Ok((_, vips)) = next.cluster_and_vips() else { return Ok(()) };
+    if vips.iter().all(|vip| programs(vip).is_none()) {
+        return Ok(());
+    }
 
     let mut known = Vec::new();
     if let Some(Ok((_, present))) = present.map(ParsedSettings::cluster_and_vips) {
