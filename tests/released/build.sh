@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# build.sh [--deb] COMMIT: builds the program of an earlier commit once, and prints where it is kept:
+# build.sh [--deb | --release] COMMIT: builds the program of an earlier commit once, and prints where it is kept:
 # target/released/COMMIT/haclusterd, with the dev profile.
 #
-#   --deb  build that commit's own Debian package instead: target/released/COMMIT/haclusterd.deb
+#   --deb      build that commit's own Debian package instead: target/released/COMMIT/haclusterd.deb
+#   --release  use the release profile: target/released/COMMIT/release/haclusterd
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -11,12 +12,12 @@ fail() {
     exit 1
 }
 
-file=haclusterd
-if [ "${1:-}" = --deb ]; then
-    file=haclusterd.deb
-    shift
-fi
-[[ $# = 1 && $1 =~ ^[0-9a-f]{7,40}$ ]] || fail "usage: $0 [--deb] COMMIT, with 7 to 40 hex digits"
+file=haclusterd profile=dev output=debug
+case ${1:-} in
+    --deb) file=haclusterd.deb; shift ;;
+    --release) file=release/haclusterd profile=release output=release; shift ;;
+esac
+[[ $# = 1 && $1 =~ ^[0-9a-f]{7,40}$ ]] || fail "usage: $0 [--deb | --release] COMMIT, with 7 to 40 hex digits"
 commit=$1
 kept=$PWD/target/released/$commit
 if [ -e "$kept/$file" ]; then
@@ -44,9 +45,9 @@ export PACKAGE_NUMBER CARGO_TARGET_DIR=$source/target CARGO_INCREMENTAL=0
 unset BUILD_COMMIT CARGO_BUILD_TARGET
 
 echo "building $file of $commit for this and later runs" >&2
-if [ "$file" = haclusterd ]; then
-    (cd "$source" && cargo build --locked --bin haclusterd) >&2
-    mv "$build/debug/haclusterd" "$kept/$file"
+if [ "$file" != haclusterd.deb ]; then
+    (cd "$source" && cargo build --locked --profile $profile --bin haclusterd) >&2
+    mv "$build/$output/haclusterd" "$kept/$file"
 else
     # The package's changelog takes its date from git.
     GIT_DIR=$(git rev-parse --absolute-git-dir) make -C "$source" deb >&2

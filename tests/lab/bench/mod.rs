@@ -19,6 +19,7 @@ mod files;
 mod finish;
 mod growth;
 mod haproxy;
+mod idle;
 mod load;
 mod meter;
 mod nginx_sites;
