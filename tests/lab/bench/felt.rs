@@ -70,9 +70,11 @@ fn clients() {
         let rows = text.lines().filter_map(|line| line.strip_prefix(ROW_PREFIX));
         tables.iter_mut().zip(rows).for_each(|(table, row)| *table += &format!("{row}\n"));
     }
+    let setup = super::setup();
     let mut text = format!(
         "# What clients feel\n\nWritten by `make bench NAME=clients`. Each figure is in seconds: the median of {ROUNDS} rounds, and \
          the worst one. *Never*: the\nclient still waited {} s after the fault. keepalived checks nginx's process every second.\n\n\
+         {setup}\n\n\
          - *New connections*: the slowest request of a client that opens a connection every 10 ms.\n\
          - *Keep-alive*: the slowest request of a client that asks every 10 ms on one connection, as with HTTP/2.\n\
          - *Reset*: the rounds in which that client had to connect again.\n\

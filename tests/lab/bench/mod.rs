@@ -34,6 +34,7 @@ use crate::client::{self, Request};
 use crate::lab::ClientThread;
 use crate::nemesis::wire::{self, OwnerProbe, Sighting};
 use crate::net::{CLIENT, STRANGER};
+use crate::node::own_program;
 use crate::rival::VIP;
 use crate::{PID_NAMESPACE, finishing, netns};
 use clients::{Client, Protocol};
@@ -44,7 +45,7 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 use system::{HOSTS, SYSTEMS, System, SystemKind};
@@ -298,6 +299,24 @@ fn results_directory(whole: bool) -> PathBuf {
     let dir = if whole { documented } else { PathBuf::from(env!("CARGO_TARGET_TMPDIR")) };
     fs::create_dir_all(&dir).unwrap();
     dir
+}
+
+/// A sentence that names the programs and the machine, for the pages with the results.
+fn setup() -> String {
+    let first_words = |program: &str| {
+        let output = Command::new(program).arg("--version").output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        Vec::from_iter(text.split_whitespace().take(2)).join(" ")
+    };
+    let (own, rival) = (first_words(&own_program()), first_words("keepalived"));
+
+    let cores = std::thread::available_parallelism().unwrap();
+    let gib = rustix::system::sysinfo().totalram.div_ceil(1 << 30);
+    let kernel = rustix::system::uname().release().to_string_lossy().into_owned();
+    let kernel = kernel.split('-').next().unwrap();
+    format!(
+        "The programs are {own} and {rival}. All hosts share {cores} cores and {gib} GiB of memory, with Linux {kernel}."
+    )
 }
 
 fn micros(span: Duration) -> u64 {

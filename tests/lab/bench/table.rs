@@ -83,9 +83,10 @@ pub fn write(runs: &[Run], rounds: u32) {
 }
 
 fn table(runs: &[Run], rounds: u32) -> String {
+    let setup = super::setup();
     let mut text = format!(
         "# Failover\n\nWritten by `make bench`: {rounds} rounds for each fault and system. A client sends 1,000 requests per second, \
-         each over a new\nconnection, with a timeout of 1.5 s.\n\n\
+         each over a new\nconnection, with a timeout of 1.5 s.\n\n{setup}\n\n\
          - *Gap*: the longest time without an answer. Without any fault, it is 1 to 2 ms.\n\
          - *At the move*: the median time without an answer before the first one of the next owner.\n\
          - *Failed*: requests without an answer, in all rounds together.\n\
