@@ -41,7 +41,7 @@ impl Config {
             None => "for nginx, run `haclusterd settings watch-nginx`",
         };
         Some(format!(
-            "no check counts for {}{more}, so it stays on a host whose service has failed; {remedy}",
+            "no check applies to {}{more}, so it stays on a host whose service has failed; {remedy}",
             first.name
         ))
     }

@@ -52,7 +52,7 @@ impl Placement {
         self.counts_all_checks() || self.named_checks().any(|named| named == check)
     }
 
-    /// Whether all checks count for the VIP, except those that are roles.
+    /// Whether all checks apply to the VIP, except those that are roles.
     pub(super) fn counts_all_checks(&self) -> bool {
         self.checks.is_none() && self.role.is_none()
     }
@@ -155,7 +155,7 @@ impl Config {
         for (name, vips) in lacking {
             let more = if vips.len() > 1 { format!(" and {} more", vips.len() - 1) } else { String::new() };
             warnings.push(format!(
-                "{}{more}: this node has no check {name}, so it counts as failed here; add a [[check]] with \
+                "{}{more}: this node has no check {name}, so it is treated as failed here; add a [[check]] with \
                  name = \"{name}\" to the cluster settings, or to this node's file",
                 vips[0]
             ));

@@ -260,11 +260,13 @@ impl Start {
         // First, because the next two writes erase the signs of an earlier release.
         if let Err(error) = state::copies::store(dir, &config.copies) {
             tracing::warn!(
-                "copies of the cluster settings in the file may count again at the next start: {error}"
+                "copies of the cluster settings in the file may take effect again at the next start: {error}"
             );
         }
         if !is_stored && let Err(error) = state::applied::renew(dir, &applied) {
-            tracing::warn!("an edit of the configuration file before the next start will not count: {error}");
+            tracing::warn!(
+                "an edit of the configuration file before the next start will have no effect: {error}"
+            );
         }
         let (last_generation, wall) = (state::last_generation(dir), clock::wall().unsigned_abs());
         // If the number cannot be stored, the node continues, and `status` names the cause.

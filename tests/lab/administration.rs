@@ -228,13 +228,13 @@ fn nginx_without_a_check_is_named_with_the_command_that_adds_one() {
         lab.node(1).variables.push(crate::timing::FORCE_LONG_TIMERS);
         lab.node(1).start();
         lab.until_ok([1]);
-        for text in ["1 of 1 VIPs owned", "no check counts for 10.0.0.100", "settings watch-nginx"] {
+        for text in ["1 of 1 VIPs owned", "no check applies to 10.0.0.100", "settings watch-nginx"] {
             ends(&lab, 1, "status", 0, text);
         }
 
         ends(&lab, 1, "settings watch-nginx", 0, "is in force");
         ends(&lab, 1, "settings watch-nginx", 0, "already");
         until_all_report(&lab, 1, "ok", "");
-        assert!(!lab.nodes[0].must(&["status"]).contains("no check counts"));
+        assert!(!lab.nodes[0].must(&["status"]).contains("no check applies"));
     });
 }

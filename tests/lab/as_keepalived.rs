@@ -575,7 +575,7 @@ fn sync_group_moves_to_a_cluster_and_back_unnoticed() {
         pooled.set_read_timeout(Some(timing::PATIENCE)).unwrap();
         fail_over();
         crate::clients::assert_reset(&[pooled]);
-        assert!(site.nodes.iter().all(|node| !node.log().contains("finishing")));
+        assert!(site.nodes.iter().all(|node| !node.log().contains("draining")));
         assert_eq!(site.dump(1, "DATA", "keepalived.data").matches("   State = MASTER").count(), 2);
         // As in keepalived, a weight only lowers the priority.
         [1, 2].iter().for_each(|host| drop(site.write(*host, "fail", 0o644, "")));

@@ -598,7 +598,7 @@ fn standby_waits_until_all_connections_are_finished() {
         let lab = form();
         let clients = start_clients(&lab);
         let text = lab.nodes[0].must(&["standby", "--wait"]);
-        assert!(text.starts_with("lb1 is finishing "), "{text}");
+        assert!(text.starts_with("lb1 is draining "), "{text}");
         assert!(clients.iter().all(|client| client.thread.is_finished()), "{text}");
         assert_eq!(lost(clients, 1), []);
     });

@@ -77,7 +77,7 @@ fn witness_that_joins_last_votes_and_its_deputy_is_temporary() {
 
         lab.node(1).stop();
         lab.until_voters(&[2, 3], &["lb2", "lb3", "lb4"]);
-        ends(&lab, 3, "voter list", 0, "lb2 (deputy for lb1)");
+        ends(&lab, 3, "voter list", 0, "lb2 (in place of lb1)");
         lab.node(1).start();
         lab.until_voters(&[1, 2], &["lb1", "lb3", "lb4"]);
     });

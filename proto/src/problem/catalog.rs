@@ -235,7 +235,7 @@ catalog! {
     /// Its daemon may run. [`ProblemKind::Unreadable`] has the remedy.
     NoReadableAdverts { node: &'a str } = "node_failed", Everywhere {
         subject: node;
-        text: "{node} counts as failed: no readable adverts are received from it";
+        text: "{node} is treated as failed: no readable adverts are received from it";
     }
     InMaintenance { node: &'a str, start: &'a str } = "node_in_maintenance", Everywhere {
         subject: node;
@@ -760,7 +760,7 @@ fn copy_sites(node: &str) -> String {
 
 fn open_ports(node: &str, ports: &str) -> String {
     format!(
-        "let the service on {node} listen on {ports}, or name the ports that count: haclusterd vip set VIP --ports PORT,..."
+        "let the service on {node} listen on {ports}, or name the VIP's ports: haclusterd vip set VIP --ports PORT,..."
     )
 }
 

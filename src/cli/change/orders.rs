@@ -57,7 +57,7 @@ Exit codes:
 pub(in crate::cli) struct Standby {
     #[command(flatten)]
     target: Target,
-    /// Wait until other nodes own its VIPs, and until it has finished all connections
+    /// Wait until other nodes own its VIPs, and until it has drained all connections
     #[arg(long)]
     wait: bool,
     /// Like --wait, but wait for connections at most this long [default: no limit]

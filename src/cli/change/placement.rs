@@ -13,10 +13,10 @@ use std::path::Path;
 #[derive(Debug, clap::Args)]
 #[group(id = "placement")]
 pub(in crate::cli) struct Args {
-    /// Count only this check for the VIP; repeat for more [default: all, except roles]
+    /// Apply only this check to the VIP; repeat for more [default: all, except roles]
     #[arg(long = "check", value_name = "CHECK", value_delimiter = ',', add = complete::checks())]
     checks: Vec<String>,
-    /// Count no check for the VIP
+    /// Apply no check to the VIP
     #[arg(long, conflicts_with = "checks")]
     no_checks: bool,
     /// Let only a node on which this check passes own the VIP, such as a database's primary
@@ -40,7 +40,7 @@ pub(in crate::cli) struct Ports {
     /// TCP ports on which a node must listen [default: those of 80 and 443 that the owner has]
     #[arg(long, value_name = "PORT,...", value_delimiter = ',', value_parser = clap::value_parser!(u16).range(1..))]
     ports: Vec<u16>,
-    /// Let no port count, and test none
+    /// Require no open port, and test none
     #[arg(long, conflicts_with = "ports")]
     no_ports: bool,
 }
@@ -100,7 +100,7 @@ pub(in crate::cli) fn find_checks(placement: &Placement, force: bool, socket: &P
         let lacking: Vec<&str> = lacking.map(|member| member.name.as_str()).collect();
         if !lacking.is_empty() {
             print::error(&format!(
-                "warning: there is no check {name} on {}, so it counts as failed there: add it, or name the other \
+                "warning: there is no check {name} on {}, so it is treated as failed there: add it, or name the other \
                  nodes with --only",
                 lacking.join(", ")
             ));
@@ -117,7 +117,7 @@ fn own_report(node: &str, socket: &Path) -> Option<Member> {
     }
 }
 
-/// After a VIP has got its own checks: points out a VIP that they move too, because all checks count for it.
+/// After a VIP has got its own checks: points out a VIP that they move too, because all checks apply to it.
 pub(in crate::cli) fn note_other_vips(placement: &Placement, socket: &Path) {
     let Some(track) = placement.checks.iter().flatten().next() else { return };
     let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT) else { return };
@@ -128,7 +128,7 @@ pub(in crate::cli) fn note_other_vips(placement: &Placement, socket: &Path) {
         snapshot.vips.iter().find(|vip| vip.checks.is_none() && vip.role.is_none() && vip.term > 0)
     {
         print::text(&format!(
-            "note: all checks count for {0}, also {1}; to choose them: haclusterd vip set {0} --check CHECK\n",
+            "note: all checks apply to {0}, also {1}; to choose them: haclusterd vip set {0} --check CHECK\n",
             vip.name, track.check
         ));
     }

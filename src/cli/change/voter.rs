@@ -23,8 +23,8 @@ Exit codes:
     List,
     /// Make a member a voter.
     #[command(after_help = "\
-It may already vote. A deputy can stand in while it is away, but no new witness
-takes its vote. `voter auto` ends this choice.
+It may already vote. Another node can stand in while it is away, but no new
+witness takes its vote. `voter auto` ends this choice.
 
 Example: haclusterd voter add lb4
 
@@ -107,7 +107,7 @@ Exit codes:
 /// Remove a lost node from the cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The node's key and vote no longer count. If it still runs, use
+The node loses its key and its vote. If it still runs, use
 `haclusterd leave` there instead. If --force removes a node that is alive, all
 join tokens are revoked, because that node knows them.
 
@@ -235,7 +235,7 @@ fn describe(cluster: &Cluster) -> String {
 
 fn describe_voters(cluster: &Cluster) -> String {
     let name = |voter: &String| match (cluster.deputies.get(voter), cluster.witnesses.contains(voter)) {
-        (Some(usual), _) => format!("{voter} (deputy for {usual})"),
+        (Some(usual), _) => format!("{voter} (in place of {usual})"),
         (None, true) => format!("{voter} (witness)"),
         (None, false) => voter.clone(),
     };

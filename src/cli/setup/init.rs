@@ -55,7 +55,7 @@ pub(in crate::cli) struct Args {
     /// With --bgp: also use BFD, which the routers must have enabled
     #[arg(long, requires = "bgp")]
     bgp_bfd: bool,
-    /// Remove members that are absent for this long, for example 10m. With this option, two hosts need each other for a quorum [default: never]
+    /// Remove members that are absent for this long, for example 10m. With this option, two hosts need each other for a majority [default: never]
     #[arg(long, value_name = "TIME", value_parser = crate::cli::config_parser(config::forget_after))]
     forget_after: Option<Duration>,
     /// Let any number of hosts join with this token from `haclusterd token generate`

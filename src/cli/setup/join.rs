@@ -295,7 +295,7 @@ fn finish(args: &Args, paths: &Paths, joined: &Joined, new_node: Option<NewNode>
         .and_then(differences)
         .into_iter()
         .flatten()
-        .map(|line| format!("{line}; the cluster settings count"));
+        .map(|line| format!("{line}; the cluster settings apply"));
     for warning in cloud::missing(&config).into_iter().chain(config.lacks.clone()).chain(unused) {
         print::error(&format!("warning: {warning}"));
     }

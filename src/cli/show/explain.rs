@@ -166,7 +166,7 @@ fn ranking(ranks: &[Rank]) -> String {
     for (rank, number) in ranks.iter().zip(1..) {
         let service = match rank.service {
             Service::Serves => Cell::new("served", Tone::Good),
-            Service::Impaired => Cell::new("served with a flaw", Tone::Warn),
+            Service::Impaired => Cell::new("served, but degraded", Tone::Warn),
             Service::Blocked => Cell::new("blocked", Tone::Bad),
             Service::Dead => Cell::new("not served", Tone::Bad),
         };

@@ -107,7 +107,7 @@ fn render(down: &[String], forecast: &Forecast) -> String {
     let result = if voters >= needed { "" } else { " (too few, so no VIP has an owner)" };
     let note = match *safe_to_stop && voters < needed {
         true => {
-            "That is the result of a crash. A clean stop or reboot is safe: the daemon first yields its vote.\n"
+            "That is the result of a crash. A clean stop or reboot is safe: the daemon first gives up its vote.\n"
         }
         false => "",
     };

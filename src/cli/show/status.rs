@@ -247,7 +247,7 @@ pub(crate) fn describe_finishing(finishing: &Finishing) -> String {
         Some(1) => "1 connection".to_owned(),
         Some(count) => format!("{count} connections"),
     };
-    format!("{} is finishing {connections}", finishing.node)
+    format!("{} is draining {connections}", finishing.node)
 }
 
 fn summary(snapshot: &Snapshot) -> String {
@@ -448,7 +448,7 @@ VIP  OWNER  STATE   ADDRESSES         SINCE  NEXT
 web  lb1 *  active  10.0.0.100/24 +1  4d2h   -
 the cluster would survive a clean stop of lb1 or lb2, but not a crash
 web: AWS routes to lb1 since 0.9 s after the takeover
-lb2 is finishing 3 connections of web
+lb2 is draining 3 connections of web
 "
         );
         assert_eq!(exit_code(&snapshot), DEGRADED);

@@ -88,7 +88,7 @@ impl Config {
             });
             if !counts_for_vip && !counts_for_router {
                 notes.push(format!(
-                    "check {name} counts for no VIP; add it to a VIP's `checks`, or remove it"
+                    "check {name} applies to no VIP; add it to a VIP's `checks`, or remove it"
                 ));
             }
         }

@@ -164,7 +164,7 @@ impl<'a> RequestJudge<'a> {
             };
         match election.voters.pending_change().filter(|_| !may_overtake) {
             Some(text) => Err(format!(
-                "another change of the voters is not finished yet ({text}); try again once `haclusterd voter \
+                "another change of the voters is still under way ({text}); try again once `haclusterd voter \
                  list` no longer shows it, or if too many voters stay off, see `haclusterd voter \
                  recover --help`"
             )),

@@ -311,7 +311,7 @@ fn lost_settings(ours: &Settings, history: &[SettingsVersion], theirs: &Settings
     let both_changed = ours.version == theirs.version || history.iter().any(was_made_here);
     (both_changed && !is_known).then(|| {
         format!(
-            "the cluster settings were changed on both sides, to versions {} and {}, and only one side counts; see \
+            "the cluster settings were changed on both sides, to versions {} and {}, and only one side is kept; see \
              `haclusterd settings show`, and make a missing change again",
             ours.version, theirs.version
         )

@@ -331,7 +331,7 @@ impl CheckSet {
 
         Some(match check.health() {
             Health::Failed | Health::Unknown => check.reason(),
-            _ => format!("{}: its result counts as a failure for this instance", check.name()),
+            _ => format!("{}: its result is treated as a failure for this instance", check.name()),
         })
     }
 

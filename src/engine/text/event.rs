@@ -44,7 +44,7 @@ pub(crate) enum Notice {
     )]
     StillVoter(u64),
     #[error(
-        "this node cannot yield its vote in time, so no VIP has an owner until a majority of the voters runs again"
+        "this node cannot give up its vote in time, so no VIP has an owner until a majority of the voters runs again"
     )]
     NotYielded,
     #[error(
@@ -160,7 +160,7 @@ pub(crate) enum VipNotice {
     #[error("it is reachable again")]
     Reachable,
 
-    #[error("finishing {count} connections, for {seconds} s at most")]
+    #[error("draining {count} connections, for {seconds} s at most")]
     Finishing { count: u32, seconds: u64 },
     #[error("the connections that were left were reset")]
     ConnectionsReset,

@@ -28,7 +28,7 @@ impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
         let result = self.worker.run((), self.timeout).await;
-        let hangs = "reading the file hangs, so its last number still counts";
+        let hangs = "reading the file hangs, so its last number still applies";
         result.unwrap_or_else(|error| Outcome::Warn(error.describe(hangs)))
     }
 }
@@ -39,15 +39,15 @@ fn read(path: &Path) -> Outcome {
     let shown = path.display();
     match File::open(path).and_then(|file| file.take(MAX_LENGTH).read_to_string(&mut text)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Outcome::Number(0),
-        Err(error) => return Outcome::Warn(format!("{shown}: {error}; its last number still counts")),
+        Err(error) => return Outcome::Warn(format!("{shown}: {error}; its last number still applies")),
         Ok(_) => {}
     }
     match text.trim().parse() {
         Ok(number) => Outcome::Number(number),
         Err(_) if text.trim().is_empty() => Outcome::Number(0),
-        Err(_) => {
-            Outcome::Warn(format!("{shown} does not contain a whole number, so its last number still counts"))
-        }
+        Err(_) => Outcome::Warn(format!(
+            "{shown} does not contain a whole number, so its last number still applies"
+        )),
     }
 }
 

@@ -20,7 +20,7 @@ pub enum FenceError {
     Unsupported { step: &'static str, needs: &'static str },
     #[error(
         "this kernel lets no nftables rule change packets in an unprivileged container, so a switchover resets open \
-         connections: to finish them, use a privileged container or a virtual machine"
+         connections: to drain them, use a privileged container or a virtual machine"
     )]
     Unprivileged,
     #[error("the kernel refused to {step}: {source}{text}")]

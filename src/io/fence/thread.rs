@@ -230,7 +230,7 @@ impl FenceThread {
         let Ok(outcome) = patience::timeout(max_wait, answer).await else {
             self.counters.failures.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
-                "connections are reset instead of finished: the fence was not updated within {} ms",
+                "connections are reset instead of drained: the fence was not updated within {} ms",
                 max_wait.as_millis()
             );
             return false;

@@ -118,7 +118,7 @@ impl Hangs {
             && self.count.fetch_add(hanging.len() as u64, Ordering::Relaxed) == 0
         {
             tracing::warn!(
-                "{}: connections that the previous owner finishes hang, and are reset; see `haclusterd doctor`",
+                "{}: connections that the previous owner drains hang, and are reset; see `haclusterd doctor`",
                 first.server.ip()
             );
         }

@@ -204,7 +204,7 @@ fn password(instance: &mut Instance, s: &Statement, findings: &mut Findings) {
     let Some(word) = text(findings, s) else { return };
     if word.len() > 8 {
         let remedy = "write at most 8 characters; keepalived ignores the rest too";
-        invalid(findings, s, "only the first 8 characters of auth_pass count", remedy);
+        invalid(findings, s, "only the first 8 characters of auth_pass are used", remedy);
     }
     let end = (0..=8).rev().find(|end| word.is_char_boundary(*end)).unwrap_or(0);
     instance.password = Some(word[..end].to_owned());

@@ -172,7 +172,7 @@ fn check_references(model: &mut Model, findings: &mut Findings) {
         });
         let (what, remedy) = match group.members.len() {
             0 => ("no instance", "name its instances, or remove it; it is left out"),
-            1 => ("only one instance", "name the others; what it tracks and notifies still counts"),
+            1 => ("only one instance", "name the others; what it tracks and notifies still applies"),
             _ => continue,
         };
         let what = format!("the sync group {} has {what}", group.name);

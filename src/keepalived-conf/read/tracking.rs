@@ -145,7 +145,7 @@ fn keyword(tracker: &mut Tracker, s: &Statement, findings: &mut Findings) {
             "file" if !path.is_empty() => given_twice(s, findings),
             "file" => *path = text(findings, s).unwrap_or_default().to_owned(),
             "init_file" => {
-                let what = "init_file has no equivalent: a missing file counts as 0";
+                let what = "init_file has no equivalent: a missing file is treated as 0";
                 findings.add(Kind::Differs, &s.at, what, "create the file in the program that writes it");
             }
             _ => report_untranslated(&FILE, s, findings),

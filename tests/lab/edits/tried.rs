@@ -76,7 +76,7 @@ fn trial_uses_what_other_nodes_report() {
             &lab,
             "[[check]]\nname = 'db'\nkind = 'tcp'\naddress = '127.0.0.1:9'",
             0,
-            "check db counts for no VIP",
+            "check db applies to no VIP",
         );
         lab.until("the check fails everywhere", |lab| {
             let members = &lab.nodes[0].ask("members").unwrap_or_default()["members"];

@@ -267,7 +267,7 @@ mod site_of_7ba19eb {
                 lab.until_voters(&[1, 2, 4], &["lb1", "lb2", "lb4"]);
                 restart_with(&mut lab, OF_7BA19EB);
                 restart_with(&mut lab, &own_program());
-                ends(&lab, 1, "voter list", 0, "lb4 (deputy for lb3)");
+                ends(&lab, 1, "voter list", 0, "lb4 (in place of lb3)");
                 lab.node(3).program = OF_7BA19EB.into();
                 lab.node(3).start();
                 lab.until_voters(&[1, 2, 3, 4], &["lb1", "lb2", "lb3"]);

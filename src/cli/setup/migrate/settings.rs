@@ -78,7 +78,7 @@ pub(super) fn differences_from_init(config: &Config) -> Vec<String> {
     add_for_vips(
         "finish = \"0s\"",
         |vip| vip.finish.is_some_and(|time| time.is_zero()),
-        "a move resets open connections, instead of finishing them",
+        "a move resets open connections, instead of draining them",
     );
     add_for_vips(
         "real_prefix = true",
@@ -99,7 +99,7 @@ pub(super) fn differences_from_init(config: &Config) -> Vec<String> {
     add_for_vips(
         "checks",
         |vip| vip.placement.checks.is_some(),
-        "only the listed checks count, so add new ones there",
+        "only the listed checks apply, so add new ones there",
     );
 
     if !config.checks.iter().any(|check| matches!(check.kind, Kind::Nginx(_))) {

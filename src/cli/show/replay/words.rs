@@ -109,7 +109,7 @@ impl Names {
             Input::Installed(all) => self.each(all, "installed"),
             Input::Removed(all) => self.each(all, "removed"),
             Input::Connections(report) => {
-                format!("{}: {} connections left to finish", self.vip(report.vip), report.remaining)
+                format!("{}: {} connections left to drain", self.vip(report.vip), report.remaining)
             }
             Input::Silenced(all) => {
                 let names: Vec<String> = all.iter().map(|vip| self.vip(*vip)).collect();
@@ -243,10 +243,10 @@ impl Names {
             }
             Action::Finish { vip, until } => {
                 self.installed.remove(vip);
-                (Some(*vip), false, format!("finish the connections of {}", self.until(*vip, *until)))
+                (Some(*vip), false, format!("drain the connections of {}", self.until(*vip, *until)))
             }
             Action::ExtendFinish(until) => {
-                (None, true, format!("finish connections until {}", self.time(*until)))
+                (None, true, format!("drain connections until {}", self.time(*until)))
             }
             Action::ShareConnections(vip) => {
                 (Some(*vip), false, format!("share the connections of {}", self.vip(*vip)))
@@ -265,7 +265,7 @@ impl Names {
                 format!("wait before resetting unknown connections of {}", self.vip(*vip)),
             ),
             Action::FinishKept { vip, .. } => {
-                (Some(*vip), false, format!("finish the kept connections of {}", self.vip(*vip)))
+                (Some(*vip), false, format!("drain the kept connections of {}", self.vip(*vip)))
             }
             Action::CopyPackets { vip, .. } => {
                 (Some(*vip), true, format!("copy packets of {} to its previous owner", self.vip(*vip)))
@@ -285,7 +285,7 @@ impl Names {
                 format!("call {} to the cloud of {}: {:?}", call.number, self.vip(*vip), call.purpose),
             ),
             Action::Drain(vip) => {
-                (Some(*vip), false, format!("finish the balanced connections of {}", self.vip(*vip)))
+                (Some(*vip), false, format!("drain the balanced connections of {}", self.vip(*vip)))
             }
             Action::ResetClients(vip) => {
                 let text = format!("reset the clients of the last owner of {}", self.vip(*vip));
@@ -298,12 +298,12 @@ impl Names {
                 (Some(*vip), false, format!("reset the connections of {}", self.vip(*vip)))
             }
             Action::EndFinish(vip) => {
-                (Some(*vip), false, format!("stop finishing connections of {}", self.vip(*vip)))
+                (Some(*vip), false, format!("stop draining connections of {}", self.vip(*vip)))
             }
             Action::AwaitConnections(vip) => (
                 Some(*vip),
                 false,
-                format!("expect connections of {} that another node finishes", self.vip(*vip)),
+                format!("expect connections of {} that another node drains", self.vip(*vip)),
             ),
             Action::Forward { to, connections } => {
                 let (vip, to) = (self.vip(connections.vip), self.node(*to));
@@ -450,7 +450,7 @@ fn check(name: &str, part: &str, outcome: &Outcome) -> String {
         }
         Outcome::BadPage(reason) => format!("finds a bad page: {reason}"),
         Outcome::Certain(reason) | Outcome::Closing(reason) => {
-            format!("fails, which counts at once: {reason}")
+            format!("fails, which takes effect at once: {reason}")
         }
     };
     match part {

@@ -48,7 +48,7 @@ impl Doc<'_> {
                 let weight = track.weight.or_else(|| tracker(model, track).and_then(|known| known.weight));
                 if weight.is_some_and(|weight| weight != 0) {
                     let what = format!(
-                        "{}: the weight of {} counts as 0 in a sync group",
+                        "{}: the weight of {} is treated as 0 in a sync group",
                         instance.name, track.name
                     );
                     self.add(Kind::Invalid, &track.at, what, "as in keepalived");

@@ -272,7 +272,7 @@ fn write_checker(doc: &mut Doc<'_>, server: &VirtualServer, real: &RealServer, p
             head(doc, "tcp");
             differs(doc, Kind::Differs, "only checks that the server accepts connections");
         }
-        _ => differs(doc, Kind::Missing, "is left out, so the server counts as healthy"),
+        _ => differs(doc, Kind::Missing, "is left out, so the server is treated as healthy"),
     }
 }
 

@@ -327,7 +327,7 @@ impl Check {
             (Health::Unknown, _) => "no result yet".to_owned(),
             (Health::Failed, Some(number)) => format!("its result {number} makes the node ineligible"),
             (Health::Failed, None) if self.config.reverse => {
-                "passes, which counts as a failure (reverse)".to_owned()
+                "passes, which is treated as a failure (reverse)".to_owned()
             }
             _ => self.message().map_or_else(
                 || "has not passed `rise` times in a row yet".into(),

@@ -126,7 +126,7 @@ impl Order {
     pub(super) fn why_after(self, place: &Place, other: &Place) -> String {
         match RULES.iter().find(|rule| (rule.penalty)(place, self) != (rule.penalty)(other, self)) {
             Some(rule) if self.key(place) > self.key(other) => (rule.reason)(place),
-            _ => "a check has failed, so other nodes' flaws and hold-downs do not count".into(),
+            _ => "a check has failed, so other nodes' minor failures and hold-downs are ignored".into(),
         }
     }
 }

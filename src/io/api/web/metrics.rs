@@ -127,7 +127,7 @@ fn vips(registry: &mut Registry, vips: &[Vip]) {
         }),
         (
             "vip_finishing",
-            "Connections that previous owners finish; there and on the owner only",
+            "Connections that previous owners drain; known only there and on the owner",
             None,
             |vip| {
                 Some(vip.finishing.iter().filter_map(|finishing| finishing.connections).map(f64::from).sum())
@@ -166,7 +166,7 @@ fn members(registry: &mut Registry, members: &[Member]) {
         }),
         (
             "member_healthy",
-            "0: a check is failed, unknown or saturated; roles do not count",
+            "0: a check is failed, unknown or saturated; roles are left out",
             None,
             |member| {
                 Some(flag(!matches!(member.health, Health::Failed | Health::Unknown | Health::Saturated)))

@@ -42,12 +42,14 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
     let path = &dir.join(name);
     let (result, effect) = match name {
         HISTORY => (format::load::<History>(path).map(drop), "`settings history` asks the other nodes"),
-        APPLIED => {
-            (format::load::<Applied>(path).map(drop), "edits of the configuration file count from now on")
-        }
-        COPIES => {
-            (format::load::<Copies>(path).map(drop), "outdated copies in the configuration file count again")
-        }
+        APPLIED => (
+            format::load::<Applied>(path).map(drop),
+            "only later edits of the configuration file take effect",
+        ),
+        COPIES => (
+            format::load::<Copies>(path).map(drop),
+            "outdated copies in the configuration file take effect again",
+        ),
         PEERS => {
             (format::load::<Peers>(path).map(drop), "the node asks its seeds for the members' addresses")
         }
@@ -57,7 +59,7 @@ fn inspect(dir: &Path, name: &'static str) -> Option<Unreadable> {
         PORTS => {
             (format::load::<Vec<super::ports::Stored>>(path).map(drop), "the owners show the VIPs' ports")
         }
-        SITES => (format::load::<SiteReport>(path).map(drop), "no host counts as behind this one"),
+        SITES => (format::load::<SiteReport>(path).map(drop), "no host is treated as behind this one"),
         OWNERS => (format::load::<Vec<OwnerChange>>(path).map(drop), "the other nodes send their history"),
         OUTAGES => (format::load::<Vec<Note>>(path).map(drop), "the other nodes send their outages"),
         ALERTS => (format::load::<Alerts>(path).map(drop), "an alert may be sent once more"),

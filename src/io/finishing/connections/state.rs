@@ -404,7 +404,7 @@ impl State {
 
             if is_first {
                 tracing::info!(
-                    "connections to {names} were reset; to finish them instead, list the port in finish_ports"
+                    "connections to {names} were reset; to drain them instead, list the port in finish_ports"
                 );
             } else {
                 // Only this host's programs and guests can still connect. They reach the owner once no connection is left here.
