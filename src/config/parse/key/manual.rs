@@ -6,14 +6,15 @@ use clap_mangen::roff::{Inline, Roff, bold, roman};
 use haclusterd_proto::Level;
 
 const INTRODUCTION: [&str; 3] = [
-    "A node reads the cluster settings, which `haclusterd settings edit` changes on all nodes, and its own file, \
-     `/etc/haclusterd/haclusterd.toml`. Both are [TOML](configuration.md#syntax). A time is a text with a unit, such as \
-     `\"50ms\"` or `\"2s\"`. A single text can stand for a list of texts.",
-    "The scope says where a key may stand. `cluster`: the value is the same on all nodes, so an edit in a node's file \
-     changes the cluster settings. `both`: the cluster settings may have the key, and a node's file overrides it. \
-     `host`: the key belongs in a node's file.",
-    "If a key has a [level](releases.md#formats), all members need that level before the cluster settings may \
-     have the key. `haclusterd reload` applies a changed file, except for the keys that say otherwise.",
+    "A node takes its configuration from two places. The cluster settings apply to all nodes, and you change them with \
+     `haclusterd settings edit`. The node's file, `/etc/haclusterd/haclusterd.toml`, belongs to one node, and you apply it \
+     with `haclusterd reload`.",
+    "Each key below says where you set it. A key of the cluster settings is the same on all nodes: if you edit it in a \
+     node's file, the reload changes it everywhere. For a key that you can set in either place, the node's file overrides \
+     the cluster settings.",
+    "Both places use [TOML](configuration.md#syntax). Write a time in quotes and with a unit, such as `\"50ms\"` or \
+     `\"2s\"`. Write a program as a list of its absolute path and its arguments, such as \
+     `[\"/usr/local/bin/check-app\", \"--fast\"]`; no shell is used. A list with only one text needs no brackets.",
 ];
 
 /// The header, the description and the rows of each table. The top level has no header, and is left out.
@@ -36,8 +37,8 @@ fn entry(key: &KeySpec) -> Entry {
     let doc = key.doc.trim().trim_end_matches('.');
     let (doc, default) = doc.split_once(". Default: ").unwrap_or((doc, "none"));
     let (meaning, values) = doc.split_once(" Values: ").unwrap_or((doc, ""));
-    let restart =
-        if key.restart.is_some() { " A running daemon keeps the old value until it restarts." } else { "" };
+    let needs_reset = meaning.contains("`haclusterd reset`");
+    let restart = if key.restart.is_some() && !needs_reset { " Needs a restart." } else { "" };
     Entry {
         meaning: format!("{meaning}{restart}"),
         values,
@@ -48,16 +49,21 @@ fn entry(key: &KeySpec) -> Entry {
 
 fn scope(key: &KeySpec) -> String {
     let scope = match key.scope {
-        Scope::Host | Scope::Withheld => return "host".to_owned(),
-        Scope::Cluster if key.is(Flag::FileWins) => "cluster; a node uses its file's value",
-        Scope::Cluster => "cluster",
-        Scope::HostOverrides => "both",
-        Scope::OwnAddressOnly => "both; the cluster settings may only name the node itself",
-        Scope::ProgramNameOnly => "both; the cluster settings may only name a file in `programs`",
+        Scope::Host | Scope::Withheld => return "node's file".to_owned(),
+        Scope::Cluster if key.is(Flag::FileWins) => "cluster settings; the node's file can override it",
+        Scope::Cluster => "cluster settings",
+        Scope::HostOverrides => "either place",
+        Scope::OwnAddressOnly => "either place; the cluster settings can only name the node's own address",
+        Scope::ProgramNameOnly => {
+            "either place; the cluster settings can only name a file in `/etc/haclusterd/programs`"
+        }
     };
     let table = key.path.split_once('.').and_then(|(table, _)| super::find(&[super::root::ALL], table));
-    let level = table.map_or(key.level, |table| table.level.max(key.level));
-    if level == Level::OLDEST { scope.to_owned() } else { format!("{scope}; level {level}") }
+    match table.map_or(key.level, |table| table.level.max(key.level)) {
+        Level::OLDEST => scope.to_owned(),
+        Level(6) => format!("{scope}; needs 0.7.0 on all nodes"),
+        level => format!("{scope}; needs level {level} on all nodes"),
+    }
 }
 
 pub(crate) fn man_page() -> String {
@@ -74,7 +80,7 @@ pub(crate) fn man_page() -> String {
             let Entry { meaning, values, default, scope } = entry(key);
             page.control("TP", []).text([bold(key.name)]).text(inlines(&meaning));
             page.control("br", [])
-                .text(inlines(&format!("Values: {values}. Default: {default}. Scope: {scope}.")));
+                .text(inlines(&format!("Values: {values}. Default: {default}. Set in: {scope}.")));
         }
     }
     page.control("SH", ["SEE ALSO"])
@@ -101,13 +107,22 @@ pub(crate) fn markdown() -> String {
     let mut page = INTRODUCTION.join("\n\n") + "\n";
     assert_eq!(tables().count(), TABLES.len() - 1, "begin the doc comment of each table with its header");
     for (header, about, rows) in tables() {
-        page += &format!(
-            "\n## {header}\n\n{about}\n\n| Key | Values | Default | Scope | Meaning |\n|---|---|---|---|---|\n"
-        );
+        // If all keys have the same scope, one sentence replaces the column.
+        let first = scope(rows[0]);
+        let is_uniform = rows.iter().all(|key| scope(key) == first);
+        page += &format!("\n## {header}\n\n{about}");
+        if is_uniform {
+            page += &format!(" Set these keys in the {first}.");
+            page += "\n\n| Key | Meaning | Values | Default |\n|---|---|---|---|\n";
+        } else {
+            page += "\n\n| Key | Meaning | Values | Default | Set in cluster settings or node's file |\n";
+            page += "|---|---|---|---|---|\n";
+        }
         for key in rows {
             let Entry { meaning, values, default, scope } = entry(key);
             assert!(!values.is_empty(), "{} needs a doc comment with its meaning and values", key.path);
-            page += &format!("| `{}` | {values} | {default} | {scope} | {meaning} |\n", key.name);
+            let scope = if is_uniform { String::new() } else { format!(" {scope} |") };
+            page += &format!("| `{}` | {meaning} | {values} | {default} |{scope}\n", key.name);
         }
     }
     page
@@ -116,6 +131,7 @@ pub(crate) fn markdown() -> String {
 #[test]
 fn man_page_has_the_keys_without_markdown() {
     let page = man_page();
-    assert!(page.contains(".TP\n\\fBsecond_listen\\fR\nIts address on a second network."), "{page}");
+    let entry = ".TP\n\\fBsecond_listen\\fR\nThe address of this host on a second network between the nodes.";
+    assert!(page.contains(entry), "{page}");
     assert!(page.contains("\\fBIP[:PORT]\\fR") && !page.contains("](") && !page.contains('`'), "{page}");
 }

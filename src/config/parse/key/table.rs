@@ -98,391 +98,409 @@ keys! {
         NGINX("nginx", Host);
     }
 
-    /// `[cluster]`: Voters, timers and rules of the whole cluster.
+    /// `[cluster]`: This table sets how the nodes vote, and how fast a failover is. Most clusters work with the
+    /// defaults. After a change that needs a restart, restart one node after the other.
     cluster "cluster." {
-        /// The cluster [chooses](operations.md#choose-the-voters) up to this number of voters.
+        /// The largest number of voters that the cluster chooses among its nodes.
         /// Values: 1, 3, 5, 7.
         VOTERS_MAX("voters_max", Cluster): usize = number(odd_voters), default("3");
-        /// Two voters only: what to do when one is lost.
+        /// What a node of a [pair](configuration.md#two-voters) does when it loses contact with the other. With `hold`,
+        /// it serves the VIPs and risks a split brain. With `release`, it serves none.
         /// Values: `hold`, `release`.
         ON_MINORITY("on_minority", Cluster, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
-        /// If the third voter stays away, go on as [two voters](configuration.md#two-voters).
+        /// If one of three voters stays down, the other two act as a pair, so that either can serve alone. This risks a
+        /// split brain.
         /// Values: `true`, `false`.
         PAIR_FALLBACK("pair_fallback", Cluster): bool = boolean, default("false");
-        /// A stopping voter [yields its vote](operations.md#shutting-all-hosts-down), so that the last host serves.
+        /// A voter that [shuts down](operations.md#shutting-all-hosts-down) gives up its vote, so that the last running
+        /// host still serves. After a full shutdown, the cluster waits for that host.
         /// Values: `true`, `false`.
         YIELD_VOTES("yield_votes", Cluster): bool = boolean, default("true");
-        /// [Remove a member](../guide/unattended.md#replace-a-host) that is absent for this long.
+        /// The cluster removes a node that has been absent for this long.
         /// Values: 10 s to 30 days. Default: never.
         FORGET_AFTER("forget_after", Cluster): Duration = text(forget_after);
-        /// Move VIPs between nodes of equal priority, so that they share them.
+        /// The cluster moves VIPs to distribute them among nodes of equal priority.
         /// Values: `true`, `false`.
         SPREAD("spread", Cluster): bool = boolean, default("false");
-        /// Keep or release the VIPs when no node is healthy.
+        /// If no node is healthy, `hold` keeps each VIP on a node, and `release` leaves it without an owner.
         /// Values: `hold`, `release`.
         ALL_FAILED("all_failed", Cluster, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
-        /// Sets [advert interval and lease](configuration.md#advert-interval-and-lease); a change needs a restart, as
-        /// for `lease`.
+        /// A [preset](configuration.md#advert-interval-and-lease) for `advert_interval` and `lease`. Needs a restart.
         /// Values: `lan`, `fast`, `aggressive`, `wan`.
         PROFILE("profile", Cluster): Timers = text(profile), default("'lan'");
-        /// Time between two adverts of a node. Set it together with `lease`, without `profile`; a change needs a
-        /// restart, as for `lease`.
+        /// The time between two heartbeats (adverts) of a node. Set it together with `lease`, instead of `profile`.
+        /// Needs a restart.
         /// Values: 5 ms to 10 s. Default: from `profile`.
         ADVERT_INTERVAL("advert_interval", Cluster): Duration = time(MS * 5..=SECOND * 10),
             keepalived("advert_int");
         // The message about a restart names this key for all three that set the timers.
-        /// How long an owner keeps a VIP without a renewal; at least 4 advert intervals. After a change, restart one
-        /// node after the other.
+        /// How long an owner keeps a VIP without hearing from the voters. It must be at least four times
+        /// `advert_interval`.
         /// Values: 50 ms to 60 s. Default: from `profile`.
         LEASE("lease", Cluster): Duration = time(MIN_LEASE..=MAX_LEASE),
             restart(|old, new| old.cluster.timers != new.cluster.timers);
-        /// Two voters only: take over only while it answers.
+        /// A node of a pair only takes over while this address answers, which makes a split brain less likely.
         /// Values: IP address.
         GATEWAY("gateway", Cluster): IpAddr = text(ip);
-        /// Rank nodes with a failed check last.
+        /// A VIP goes to a healthy node rather than one with a failed check, whatever the priorities and weights are.
         /// Values: `true`, `false`.
         STRICT_HEALTH("strict_health", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
-        /// All other nodes refuse to [change the cluster](security.md#a-member), also by a reload.
+        /// Only these nodes may change the members and settings of the cluster.
         /// Values: list of node names. Default: all nodes.
         MANAGED_FROM("managed_from", Cluster): Vec<String> = texts(name);
-        /// `init` writes it, because nodes of release 0.6.0 choose some of their rules by it. Leave it as it is.
+        /// `haclusterd init` writes this key for nodes of release 0.6.0. Do not change it.
         /// Values: 2.
         LEVEL("level", Cluster): u8 = number(level);
     }
 
-    /// `[node]`: This node.
+    /// `[node]`: This table has the name, the addresses and the priority of this node. `haclusterd init` and
+    /// `haclusterd join` write it.
     node "node." {
-        /// Name of this node. To change it, run `haclusterd reset`, and join again.
-        /// Values: 1 to 63 of `a-z 0-9 -`. Default: required.
+        /// The name of this node. To change it, run `haclusterd reset`, and join again.
+        /// Values: 1 to 63 characters of `a-z 0-9 -`. Default: required.
         NAME("name", Host): String = text(name), example(r#""lb1""#),
             restart(|old, new| old.node.name != new.node.name);
-        /// This host's own address, UDP.
-        /// Values: `IP[:PORT]`. Default: required; port 7946.
+        /// The address and UDP port at which the other nodes reach this host.
+        /// Values: `IP[:PORT]`; the default port is 7946. Default: required.
         LISTEN("listen", Host): SocketAddr = text(node_address), example(r#""10.0.0.11:7946""#),
             restart(|old, new| old.node.listen != new.node.listen);
-        /// Its address on a [second network](operations.md#use-two-networks).
-        /// Values: `IP[:PORT]`. Default: none; port 7946.
+        /// The address of this host on a [second network](operations.md#use-two-networks) between the nodes.
+        /// Values: as for `listen`.
         SECOND_LISTEN("second_listen", Host): SocketAddr = text(node_address),
             restart(|old, new| old.node.second_listen != new.node.second_listen);
-        /// A witness votes, but never owns a VIP. To change it, run `haclusterd reset`, and join again.
+        /// A witness votes, but never owns a VIP. To change this key, run `haclusterd reset`, and join again.
         /// Values: `member`, `witness`.
         ROLE("role", Host): Role = text(role), default("'member'"),
             restart(|old, new| old.node.role != new.node.role);
         /// The healthy node with the highest priority owns the VIPs.
         /// Values: 1 to 254.
         PRIORITY("priority", Host): Priority = number(priority), default("100");
-        /// The interface of VIPs that name none.
+        /// The network interface for VIPs that do not name their own.
         /// Values: interface name.
         INTERFACE("interface", Host): String = text(interface);
-        /// Hosts to contact, besides those already known. Names are looked up while a member is missing.
+        /// Further addresses at which this node looks for the other nodes.
         /// Values: list of `IP[:PORT]` or `NAME[:PORT]`.
         SEEDS("seeds", Host): Vec<Seed> = texts(str::parse::<Seed>);
-        /// A join token, with which a [forgotten](../guide/unattended.md#replace-a-host) node joins again.
+        /// A file with a join token. The node uses it to join again after `forget_after` has removed it.
         /// Values: absolute path.
         TOKEN_FILE("token_file", Host): PathBuf = text(absolute);
-        /// The [DSCP](host.md#ports) of packets to other nodes, such as 48 for CS6.
+        /// The DSCP value that marks packets to other nodes, such as 48 for CS6.
         /// Values: 0 to 63.
         DSCP("dscp", Host): u8 = count(0..=63), default("0"), restart(|old, new| old.node.dscp != new.node.dscp);
-        /// A [notify program](hooks.md) holds the next one back for at most this long, and then runs beside it.
-        /// Values: 0s to 60s. Default: it is ended after 60 s.
+        /// How long a notify program waits for the previous one to end, before both run at once.
+        /// Values: 0 s to 60 s. Default: until that one ends or is killed after 60 s.
         NOTIFY_WAIT("notify_wait", Host): Duration = time(ZERO..=SECOND * 60);
-        /// Run before other work on this host.
+        /// The daemon runs with real-time priority, so that a busy host does not delay it.
         /// Values: `true`, `false`.
         REALTIME("realtime", Host, Switch): bool = boolean, default("true"),
             restart(|old, new| old.node.realtime != new.node.realtime);
-        /// Let the next owner [know young connections](vips.md#connections-after-a-failover).
+        /// The owner keeps the next owner informed of open connections, which that node resets after a failover. With
+        /// `false`, it leaves out those of the last 10 to 20 s.
         /// Values: `true`, `false`.
         TRACK_CONNECTIONS("track_connections", Host, Switch): bool = boolean, default("true"),
             restart(|old, new| old.node.track_connections != new.node.track_connections);
-        /// [API token](cloud.md#hetzner-cloud-and-digitalocean).
+        /// The file with the API token for Hetzner Cloud or DigitalOcean.
         /// Values: absolute path.
         CLOUD_TOKEN_FILE("cloud_token_file", Host): PathBuf = text(absolute),
             default("'/etc/haclusterd/cloud-token'");
     }
 
-    /// `[[vip]]`: A [VIP](vips.md): addresses that one node owns at a time.
+    /// `[[vip]]`: Each table defines a [VIP](vips.md): one or more addresses that one node, the owner, has at a time.
+    /// Most VIPs only need `addresses`. The `notify…` keys run
+    /// [scripts written for keepalived](hooks.md#keepaliveds-scripts).
     vip "vip." {
         // `[[vrrp]]` has these too.
-        /// Name in commands and logs.
+        /// The name of the VIP in commands and logs.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: first address.
         NAME("name", Cluster, Identifies): String = text(vip_name);
-        /// The [addresses](vips.md#addresses), which always have the same owner.
+        /// The addresses of the VIP, which always move together.
         /// Values: list of `IP[/LENGTH] [dev INTERFACE] [label LABEL]`. Default: required.
         ADDRESSES("addresses", Cluster, Identifies): Vec<Address> = texts(place::address),
             example(r#"["10.0.0.100/24"]"#), keepalived("virtual_ipaddress");
-        /// Where the addresses go; required here or in `[node]`.
+        /// The network interface that gets the addresses.
         /// Values: interface name. Default: `node.interface`.
         INTERFACE("interface", HostOverrides): String = text(interface);
-        /// Label of the IPv4 addresses.
+        /// The label of the IPv4 addresses, such as `eth0:web`.
         /// Values: up to 15 characters.
         LABEL("label", HostOverrides): String = text(place::checked_label);
-        /// Programs see the [configured prefix length](vips.md#prefix-length).
+        /// The addresses get their configured prefix length instead of /32 or /128, as radvd and dnsmasq need.
         /// Values: `true`, `false`.
         REAL_PREFIX("real_prefix", Cluster): bool = boolean, default("false");
-        /// Routes that [move with the VIP](vips.md#routes-and-rules).
-        /// Values: lists of texts.
+        /// The [routes](vips.md#routes-and-rules) that move with the VIP, written as for `ip route add`.
+        /// Values: list of texts.
         ROUTES("routes", Cluster, FileWins), keepalived("virtual_routes");
-        /// Routing rules that [move with the VIP](vips.md#routes-and-rules).
-        /// Values: lists of texts.
+        /// The routing rules that move with the VIP, written as for `ip rule add`.
+        /// Values: list of texts.
         RULES("rules", Cluster, FileWins), keepalived("virtual_rules");
-        /// Move the VIP to a preferred node, or one with higher priority; with `role`, the default is `false`.
+        /// A node that is preferred or has a higher priority takes the VIP from a healthy owner. With `role`, the
+        /// default is `false`.
         /// Values: `true`, `false`.
         PREEMPT("preempt", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
-        /// Delay before a move to higher priority.
+        /// How long a node waits before it takes the VIP because of `preempt`.
         /// Values: 0 s to 1000 s.
         PREEMPT_DELAY("preempt_delay", Cluster, AlwaysShown): Duration = time(ZERO..=SECOND * 1000),
             default("'0s'");
 
         // `[[vrrp]]` and `[[group]]` have these too.
-        /// Run when this node enters the state master; [with its own user](hooks.md#keepaliveds-scripts).
+        /// Runs when this node becomes the owner.
         /// Values: program and arguments.
         NOTIFY_MASTER("notify_master", Withheld): Program = notify_program;
-        /// Run when this node enters the state backup; [with its own user](hooks.md#keepaliveds-scripts).
+        /// Runs when this node becomes a backup.
         /// Values: program and arguments.
         NOTIFY_BACKUP("notify_backup", Withheld): Program = notify_program;
-        /// Run when this node enters the state fault; [with its own user](hooks.md#keepaliveds-scripts).
+        /// Runs when this node becomes unable to own the VIP.
         /// Values: program and arguments.
         NOTIFY_FAULT("notify_fault", Withheld): Program = notify_program;
-        /// Run when this node enters the state stop; [with its own user](hooks.md#keepaliveds-scripts).
+        /// Runs when the daemon stops.
         /// Values: program and arguments.
         NOTIFY_STOP("notify_stop", Withheld): Program = notify_program;
-        /// Run at every change of state.
+        /// Runs at every change of state, with the same arguments as in keepalived.
         /// Values: program and arguments.
         NOTIFY("notify", Withheld): Program = notify_program;
-        /// User who runs the notify programs.
+        /// The user who runs the `notify…` programs.
         /// Values: `USER` or `USER:GROUP`. Default: the daemon's.
         NOTIFY_USER("notify_user", Withheld): String = text(short_text);
-        /// Also send a mail; needs [`[mail]`](#mail).
+        /// A node sends a mail when its state for this VIP changes. This needs `[mail]`.
         /// Values: `true`, `false`.
         SMTP_ALERT("smtp_alert", HostOverrides): bool = boolean, default("false");
 
-        /// Interval of announcements; `"0s"`: only after a takeover.
+        /// How often the owner repeats its gratuitous ARP. With `"0s"`, it only sends it after a takeover.
         /// Values: 0 s to 1 h.
         ANNOUNCE_REFRESH("announce_refresh", Cluster): Duration = time(ZERO..=MINUTE * 60),
             default("'30s'");
-        /// How long a previous owner [finishes connections](vips.md#connections-after-a-switchover).
+        /// How long a previous owner keeps serving (drains) its open connections after a
+        /// [planned move](connections.md#after-a-switchover).
         /// Values: 0 s to 24 h. Default: 10 min for a proxy's VIP without a `role`, otherwise 0 s.
         FINISH("finish", Cluster): Duration = time(ZERO..=DAY);
-        /// The ports whose connections a previous owner [finishes](vips.md#connections-after-a-switchover). It resets the others.
+        /// A previous owner only drains connections to these ports, and resets the others.
         /// Values: list of TCP ports. Default: 80, 443, and those of `balance` and of nginx's `http` block.
         FINISH_PORTS("finish_ports", Cluster): BTreeSet<u16> = tcp_ports(MAX_FINISH_PORTS), since(Level::FINISH_PORTS);
-        /// How long the [connections of a silent owner](vips.md#connections-after-a-failover) are not reset; 3 s, or 0 s with a lease
-        /// under 500 ms.
-        /// Values: 0 s to 20 s.
+        /// How long the new owner waits after a [failover](connections.md#after-a-failover) before it resets the old
+        /// connections, in case their host has only paused.
+        /// Values: 0 s to 20 s. Default: 3 s; 0 s with a lease under 500 ms.
         RESET_DELAY("reset_delay", Cluster): Duration = time(ZERO..=Duration::from_secs(20));
-        /// [All nodes serve them](../guide/balancing.md#let-all-nodes-serve-requests).
+        /// The owner distributes connections to these ports
+        /// [among all nodes](../guide/balancing.md#let-all-nodes-serve-requests).
         /// Values: list of TCP ports.
         BALANCE("balance", Cluster): BTreeSet<u16> = tcp_ports(MAX_BALANCED_PORTS);
-        /// [Its API moves the VIP](cloud.md).
+        /// The [cloud](cloud.md) whose API the daemon calls to move the VIP.
         /// Values: `aws`, `azure`, `digitalocean`, `google`, `hetzner`, `oracle`, `none`.
         CLOUD("cloud", Cluster): Announce = text(Announce::parse_cloud);
-        /// `bgp`: [FRR or BIRD exports the VIP](../guide/bgp.md).
+        /// How the network learns where the VIP is. With [`bgp`](../guide/bgp.md), FRR or BIRD on the owner exports a
+        /// route.
         /// Values: `arp`, `bgp`.
         ANNOUNCE("announce", Cluster): Announce = text(Announce::parse), default("'arp'");
-        /// [The checks that count for this VIP](vips.md#checks-of-a-vip).
-        /// Values: list of check names. Default: all, except roles.
+        /// The health checks that apply to this VIP.
+        /// Values: list of check names. Default: all that are not a `role`.
         CHECKS("checks", Cluster): Vec<Track> = track::of_vip,
             keepalived("track_script");
-        /// [Only a node that passes it may own the VIP](vips.md#a-vip-that-follows-a-role).
+        /// A check that a node must pass to own the VIP, such as "is the primary database".
         /// Values: name of a check.
         ROLE("role", Cluster): String = text(check_name);
-        /// The [ports](vips.md#ports) on which a node must listen to serve the VIP. Other nodes test them.
-        /// Values: list of up to 8 TCP ports. Default: those of 80, 443 and its checks' `url` on which its owner listens.
+        /// The [ports](vips.md#ports) on which a node must listen to serve the VIP.
+        /// Values: list of up to 8 TCP ports. Default: 80, 443 and the ports in its checks' `url`, if the owner listens
+        /// on them.
         PORTS("ports", Cluster): BTreeSet<u16> = tcp_ports(haclusterd_proto::ports::MAX_PORTS), since(Level::PORTS);
-        /// [Order of preference](vips.md#preferred-nodes); ranks before priorities.
+        /// The first healthy node in this list owns the VIP, whatever the priorities are.
         /// Values: list of node names.
         PREFER("prefer", Cluster): Vec<String> = nodes;
-        /// No other node may own the VIP.
+        /// Only these nodes may own the VIP.
         /// Values: list of node names. Default: all nodes.
         ONLY("only", Cluster): Vec<String> = nodes;
-        /// This node's base priority for this VIP.
+        /// The priority of this node for this VIP.
         /// Values: 1 to 254. Default: `node.priority`.
         PRIORITY("priority", Host): Priority = number(priority), refusal(NO_PRIORITY);
-        /// Each node uses its interface with the VIP's subnet.
+        /// Each node puts the VIP on the interface where it has an address in the VIP's subnet.
         /// Values: `true`, `false`.
         FIND_INTERFACE("find_interface", Cluster): bool = boolean, default("false");
     }
 
-    /// `[[check]]`: A [check](checks.md) of the health of a node.
+    /// `[[check]]`: Each table defines a [health check](checks.md). When it fails on a node, the VIPs move to a healthy
+    /// one. The key `kind` says what is tested, and many other keys only apply to certain kinds.
     check "check." {
-        /// Name of the check, which must be unique.
+        /// The unique name of the check.
         /// Values: 1 to 32 letters, digits, spaces, `- _ .`. Default: the kind.
         NAME("name", HostOverrides, Identifies, MayDiffer): String = text(check_name);
-        /// What to check.
-        /// Values: `nginx`, `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`; `file`
-        /// and `gateway` only in a node's file. Default: required.
+        /// What the check tests. The kinds `file` and `gateway` only work in the node's file.
+        /// Values: `nginx`, `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`. Default:
+        /// required.
         KIND("kind", HostOverrides, Identifies, MayDiffer), example(r#""nginx""#);
-        /// Time from the start of one run to the next.
-        /// Values: 10 ms to 10 min. Default: 1 s; `file`, `interface`: 100 ms.
+        /// How often the check runs.
+        /// Values: 10 ms to 10 min. Default: 1 s; 100 ms for `file` and `interface`.
         INTERVAL("interval", HostOverrides): Duration = time(MS * 10..=MINUTE * 10);
-        /// A run that takes longer has failed.
+        /// A run fails if it takes longer than this.
         /// Values: 10 ms to 10 min. Default: the interval, at least 100 ms.
         TIMEOUT("timeout", HostOverrides): Duration = time(MS * 10..=MINUTE * 10);
-        /// Passes in a row until the check is up.
+        /// The check is up after this many passed runs in a row.
         /// Values: 1 to 100. Default: 1.
         RISE("rise", HostOverrides): u32 = count(1..=100);
-        /// Failures in a row until the check is down.
-        /// Values: 1 to 100. Default: 1; `nginx`, `http`, `tcp`, `udp`, `gateway`: 2.
+        /// The check is down after this many failed runs in a row.
+        /// Values: 1 to 100. Default: 2 for `nginx`, `http`, `tcp`, `udp` and `gateway`, otherwise 1.
         FALL("fall", HostOverrides): u32 = count(1..=100);
-        /// [Effect on the priority](checks.md#weight-and-priority).
+        /// A negative [weight](checks.md#weight-and-priority) lowers the node's priority while the check is down, and a
+        /// positive one raises it while the check is up. With 0, a failure makes the node give up its VIPs.
         /// Values: -253 to 253. Default: 0.
         WEIGHT("weight", HostOverrides);
-        /// Count up as down, and down as up.
+        /// A passed run is treated as failed, and a failed one as passed.
         /// Values: `true`, `false`.
         REVERSE("reverse", HostOverrides): bool = boolean, default("false");
-        /// State before the first result.
+        /// The state of the check until its first result.
         /// Values: `undecided`, `up`, `down`.
         INITIAL("initial", HostOverrides): Initial =
             word(&[("undecided", Initial::Undecided), ("up", Initial::Up), ("down", Initial::Down)]),
             default("'undecided'");
 
         // http, and nginx with a URL
-        /// For `http` and `nginx`: the page to request, without host names except `localhost`. `host`, `status`, `body`
-        /// and `ca` need it.
-        /// Values: `http://` or `https://`, `IP[:PORT]/PATH`. Default: required for `http`.
+        /// For `http` and `nginx`: the page to request. Use an IP address or `localhost`, not a DNS name. The keys that
+        /// test the page or its certificate need this key.
+        /// Values: `http://` or `https://` URL. Default: required for `http`.
         URL("url", OwnAddressOnly, Subject, SecretQuery): Url = text(check_url), example(r#""http://127.0.0.1/""#);
-        /// For `http` and `nginx`: the digest that the whole body must have.
-        /// Values: the digits that `md5sum` prints.
+        /// For `http` and `nginx`: the MD5 sum that the page must have.
+        /// Values: hexadecimal digits.
         MD5("md5", HostOverrides): [u8; 16] = text(md5);
-        /// For `http` and `nginx`: an expired certificate is only a warning.
+        /// For `http` and `nginx`: an expired certificate only causes a warning.
         /// Values: `true`, `false`.
         ALLOW_EXPIRED("allow_expired", HostOverrides): bool = boolean, default("false");
-        /// For `http` and `nginx`: expected status codes.
+        /// For `http` and `nginx`: the HTTP status codes that pass.
         /// Values: such as `"200-399"` or `"200,204"`.
         STATUS("status", HostOverrides): StatusSet = text(status), default("'200-399'");
-        /// For `http` and `nginx`: the name for the Host header and TLS.
+        /// For `http` and `nginx`: the name to send in the Host header and in TLS.
         /// Values: host name. Default: from `url`.
         HOST("host", HostOverrides): String = text(host);
-        /// For `http` and `nginx`: the first 64 KiB must contain it.
+        /// For `http` and `nginx`: a text that the first 64 KiB of the page must contain.
         /// Values: text.
         BODY("body", HostOverrides): String = text(short_text);
-        /// For `http` and `nginx`: the certificate must be issued by this CA.
-        /// Values: PEM file.
+        /// For `http` and `nginx`: the CA that must have issued the server's certificate.
+        /// Values: path of a PEM file.
         CA("ca", Host, RefusedFirst): PathBuf = text(absolute);
-        /// For `http` and `nginx`: warn this long [before the certificate expires](checks.md#http).
+        /// For `http` and `nginx`: `haclusterd status` warns this long before the certificate expires.
         /// Values: 0 s to 365 days.
         CERTIFICATE_WARNING("certificate_warning", HostOverrides): Duration = time(ZERO..=DAY * 365),
             default("'14d'");
 
         // nginx
-        /// For `nginx`: run once when nginx has died, before a failover.
+        /// For `nginx`: a command that is tried once when nginx has died, before the VIPs move.
         /// Values: such as `["systemctl", "restart", "nginx"]`.
         RESTART("restart", Host, RefusedFirst): Words = command_line;
-        /// For `nginx`: nginx must answer again within this time.
+        /// For `nginx`: how soon nginx must answer again after `restart`.
         /// Values: 100 ms to 1 min.
         RESTART_TIMEOUT("restart_timeout", Host, RefusedFirst): Duration = time(MS * 100..=MINUTE),
             default("'5s'");
-        /// For `nginx`: file with the process ID of the master.
-        /// Values: absolute path. Default: found.
+        /// For `nginx`: the pid file of its master process.
+        /// Values: absolute path. Default: detected.
         PID_FILE("pid_file", Host, RefusedFirst, MayDiffer): PathBuf = text(absolute);
-        /// For `nginx`: nginx must be able to write there; `[]`: not checked.
-        /// Values: list of absolute paths. Default: found.
+        /// For `nginx`: the log directories that must be writable. `[]` turns this test off.
+        /// Values: list of absolute paths. Default: detected.
         LOG_DIRS("log_dirs", Host, RefusedFirst, MayDiffer): Vec<PathBuf> = texts(absolute);
         // The default is enough for nginx's buffers and a few minutes of a busy log.
-        /// For `nginx`: less free space on the log disk is a failure.
+        /// For `nginx`: the free space that the disk of the logs must have.
         /// Values: such as `"64MiB"`.
         MIN_FREE("min_free", HostOverrides): u64 = text(bytes), default("'16MiB'");
         // A log rotation creates a handful of files.
-        /// For `nginx`: fewer free inodes on the log disk are a failure.
+        /// For `nginx`: the free inodes that the disk of the logs must have.
         /// Values: 0 to 1,000,000.
         MIN_FREE_INODES("min_free_inodes", HostOverrides): u64 = count(0..=1_000_000), default("16");
-        /// For `nginx`: file systems that must be mounted.
+        /// For `nginx`: the file systems that must be mounted.
         /// Values: list of absolute paths.
         MOUNTS("mounts", Host, RefusedFirst): Vec<PathBuf> = texts(absolute);
-        /// For `nginx`: [sites](sites.md#sites-of-one-host) that belong to single hosts or are abandoned, and are not compared.
+        /// For `nginx`: the [sites](sites.md#sites-of-one-host) to leave out when the nodes compare which sites they
+        /// serve.
         /// Values: list of names, such as `"*.lan"` or `"*:9113"`.
         HOST_SITES("host_sites", HostOverrides): Vec<String> = texts(site_pattern), since(Level::SITES);
-        /// For `nginx`: nginx's `stub_status`, to count connections.
+        /// For `nginx`: the URL of its `stub_status` page, which shows the number of connections.
         /// Values: URL.
         STUB_STATUS("stub_status", OwnAddressOnly, SecretQuery): Url = text(check_url);
-        /// For `nginx`, and `process` with `is_proxy`: let the program listen on VIPs of other nodes.
+        /// For `nginx`, and `process` with `is_proxy`: the daemon sets `ip_nonlocal_bind`, so that the proxy can listen
+        /// on a VIP that another node owns.
         /// Values: `true`, `false`.
         NONLOCAL_BIND("nonlocal_bind", HostOverrides, Switch): bool = boolean, default("true");
 
         // tcp and udp
-        /// For `tcp` and `udp`: the address to test.
+        /// For `tcp` and `udp`: the address and port to test.
         /// Values: `IP:PORT`. Default: required.
         ADDRESS("address", OwnAddressOnly, Subject): SocketAddr = text(socket_address), example(r#""127.0.0.1:80""#);
         /// For `udp`: the bytes to send.
         /// Values: hexadecimal digits.
         SEND("send", HostOverrides): Vec<u8> = text(hex);
-        /// For `udp`: an answer must arrive and begin with these bytes; `""` accepts any answer.
-        /// Values: hexadecimal digits.
+        /// For `udp`: the bytes with which the answer must begin. `""` accepts any answer.
+        /// Values: hexadecimal digits. Default: no answer is needed.
         EXPECT("expect", HostOverrides): Vec<u8> = text(hex);
 
         // script and process; nginx has `command` too
-        /// For `script`: the program, with an absolute path; no shell is used. For `process`: the whole command line.
-        /// For `nginx`: the command for `nginx -T`, if a wrapper starts nginx.
-        /// Values: program and arguments, as a list. Default: required for `script`; `process` needs this or `program`;
-        /// `nginx`: as nginx was started.
+        /// For `script`: the program to run. For `process`: the whole command line to look for. For `nginx`: the
+        /// command to use for `nginx -T`, if a wrapper starts nginx.
+        /// Values: program and arguments. Default: required for `script`.
         COMMAND("command", ProgramNameOnly, Subject): Words = command_line,
             example(r#"["/usr/local/bin/check-app", "--fast"]"#), keepalived("script");
         /// For `script`: the user who runs the program.
         /// Values: user name or number.
         USER("user", Host, RefusedFirst): String = text(short_text), default("'nobody'");
-        /// For `process`: the name that `ps -o comm` shows.
-        /// Values: process name, 15 characters count. Default: this or `command` is required.
+        /// For `process`: the name to look for, as `ps -o comm` shows it.
+        /// Values: name; only 15 characters are compared. Default: this or `command` is required.
         PROGRAM("program", HostOverrides, Subject): String = text(short_text);
-        /// For `process`: the program is [a proxy](checks.md#process), such as HAProxy.
+        /// For `process`: the program is a [proxy](checks.md#process) such as HAProxy, so its connections are drained
+        /// like those of nginx.
         /// Values: `true`, `false`.
         IS_PROXY("is_proxy", HostOverrides): bool = boolean, default("false");
-        /// For `process`: minimum number of processes.
+        /// For `process`: at least this many processes must run.
         /// Values: 0 to 1,000,000.
         QUORUM("quorum", HostOverrides): u32 = count(0..=1_000_000), default("1");
-        /// For `process`: maximum number of processes.
+        /// For `process`: at most this many processes may run.
         /// Values: 0 to 1,000,000. Default: no limit.
         QUORUM_MAX("quorum_max", HostOverrides): u32 = count(0..=1_000_000);
 
         // file, interface, gateway and ping
-        /// For `file`: the [file with a number](checks.md#file) that changes the priority.
+        /// For `file`: a file with a number, which is multiplied by `weight` and added to the node's priority.
         /// Values: absolute path. Default: required.
         PATH("path", Host): PathBuf = text(absolute), example(r#""/etc/haclusterd/weight""#);
-        /// For `interface`: it must be up and have a carrier. For `gateway` with `arp`: where to ask.
-        /// Values: interface name. Default: required for `interface`; `gateway`: the one with the subnet of `address`.
+        /// For `interface`: the interface that must be up and have a carrier. For `gateway`: the interface for the ARP
+        /// requests.
+        /// Values: interface name. Default: required for `interface`; detected for `gateway`.
         INTERFACE("interface", HostOverrides, Subject, MayDiffer): String = text(interface),
             example(r#""eth1""#);
-        /// For `gateway`: the address to ask.
+        /// For `gateway`: the address of the router that must answer.
         /// Values: IP address. Default: required.
         IP_ADDRESS("address", Host): IpAddr = text(ip), example(r#""10.0.0.1""#);
-        /// For `gateway`: `arp` uses neighbor solicitations for IPv6.
+        /// For `gateway`: `arp` asks by ARP or IPv6 neighbor solicitation, and `icmp` sends a ping.
         /// Values: `arp`, `icmp`.
         METHOD("method", Host): Method = word(&[("arp", Method::Arp), ("icmp", Method::Icmp)]), default("'arp'");
     }
 
-    /// `[[hook]]`: A [program or webhook](hooks.md) for changes of a VIP, or for [alerts](alerts.md).
+    /// `[[hook]]`: Each table defines a [hook](hooks.md), which runs a program or calls a webhook when a VIP changes
+    /// its state on a node. A hook can instead deliver the cluster's [alerts](alerts.md), for example to a chat.
     hook "hook." {
-        /// Name of the hook, which must be unique.
+        /// The unique name of the hook.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: required.
         NAME("name", HostOverrides, MayDiffer): String = text(vip_name), example(r#""cloud""#);
-        /// The program: an absolute path, or a [shared
-        /// program](configuration.md#what-the-cluster-settings-cannot-have); success is exit code 0.
-        /// Values: program and arguments, as a list. Default: this or `webhook` is required.
+        /// The program to run. It must exit with 0.
+        /// Values: program and arguments. Default: this or `webhook` is required.
         COMMAND("command", ProgramNameOnly, Subject): Words = program, keepalived("script");
-        /// HTTP POST of JSON; success is 2xx.
-        /// Values: `http://` or `https://`, `[USER:PASSWORD@]HOST[:PORT]/PATH`. Default: this or `command` is required.
+        /// The URL that gets an HTTP POST with JSON. It must answer with a 2xx status.
+        /// Values: `http[s]://[USER:PASSWORD@]HOST[:PORT]/PATH`. Default: this or `command` is required.
         WEBHOOK("webhook", HostOverrides, Subject, SecretUrl, RoutesSecret): Webhook = text(webhook_url);
-        /// HTTP headers of the webhook.
+        /// Further HTTP headers for the webhook, such as `Authorization`.
         /// Values: table of up to 16 texts.
         HEADERS("headers", Host, RefusedFirst, Secret): Headers = webhook::headers;
-        /// Proxy for the webhook.
-        /// Values: `http://[USER:PASSWORD@]HOST:PORT`, `none`. Default: [from the environment](hooks.md#webhooks).
+        /// The HTTP proxy for the webhook.
+        /// Values: `http://[USER:PASSWORD@]HOST:PORT`, `none`. Default: `https_proxy` or `http_proxy` of the daemon.
         PROXY("proxy", Host, RefusedFirst, Secret): Proxy = text(webhook::proxy);
-        /// Run only for these.
+        /// The hook only runs for these VIPs.
         /// Values: names of `[[vip]]` and `[[vrrp]]`. Default: all.
         VIPS("vips", HostOverrides);
-        /// User who runs `command`.
+        /// The user who runs `command`.
         /// Values: `USER` or `USER:GROUP`. Default: the daemon's.
         USER("user", Host, RefusedFirst): String = text(short_text);
-        /// A run that takes longer has failed.
+        /// A run fails if it takes longer than this.
         /// Values: 100 ms to 10 min.
         TIMEOUT("timeout", HostOverrides): Duration = time(MS * 100..=MINUTE * 10), default("'30s'");
-        /// Run again after this time while owner.
+        /// The owner of a VIP repeats the hook at this interval.
         /// Values: 1 s to 1 day.
         RECONCILE("reconcile", HostOverrides): Duration = time(SECOND..=DAY);
-        /// Gets alerts; excludes `vips` and `reconcile`.
+        /// The hook gets the cluster's alerts instead of the changes of VIPs. It then cannot have `vips` or
+        /// `reconcile`.
         /// Values: `true`, `false`.
         ALERTS("alerts", HostOverrides): bool = boolean, default("false");
-        /// What a webhook for alerts gets.
+        /// The format in which a webhook gets alerts.
         /// Values: `json`, `slack`, `ntfy`, `alertmanager`.
         FORMAT("format", HostOverrides): AlertFormat = word(&[
             ("json", AlertFormat::Json),
@@ -492,306 +510,322 @@ keys! {
         ]), default("'json'");
     }
 
-    /// `[mail]`: Mail for [alerts](alerts.md) and `smtp_alert`.
+    /// `[mail]`: This table lets the nodes send mail. You need it to get [alerts](alerts.md) by mail, and for the key
+    /// `smtp_alert` of a VIP.
     mail "mail." {
         /// The SMTP server.
         /// Values: `HOST:PORT`. Default: required.
         SERVER("server", HostOverrides, RoutesSecret): (String, u16) = text(mail_server),
             example(r#""mail.example.com:587""#);
-        /// `tls`: encrypted from the first byte.
+        /// How the connection is encrypted. `tls` encrypts it from the first byte.
         /// Values: `starttls`, `tls`, `none`. Default: `tls` for port 465, otherwise `starttls`.
         TLS("tls", HostOverrides, RoutesSecret): Security =
             word(&[("starttls", Security::Starttls), ("tls", Security::Tls), ("none", Security::None)]);
-        /// The sender; `node.name` after the `@` becomes the host's full name.
+        /// The sender. If the part after the `@` is the node's name, the host's full name replaces it.
         /// Values: mail address. Default: required.
         FROM("from", HostOverrides): String = text(mailbox), example(r#""haclusterd@example.com""#);
         /// The recipients.
         /// Values: list of mail addresses. Default: required.
         TO("to", HostOverrides): Vec<String> = recipients, example(r#"["admin@example.com"]"#);
-        /// Name of this host in the SMTP greeting.
+        /// The name of this host in the SMTP greeting.
         /// Values: host name. Default: the host's full name.
         HELLO("hello", HostOverrides, MayDiffer): String = text(short_text);
-        /// In brackets before the subject, as in keepalived.
+        /// The text in brackets at the start of the subject, as in keepalived.
         /// Values: text. Default: `node.name`.
         ROUTER_ID("router_id", HostOverrides, MayDiffer): String = text(short_text);
-        /// Time limit for each step of an attempt.
+        /// The time limit for each step of sending a mail.
         /// Values: 1 s to 10 min.
         TIMEOUT("timeout", HostOverrides): Duration = time(SECOND..=MINUTE * 10), default("'30s'");
-        /// User name of the login.
+        /// The user name for the SMTP server.
         /// Values: text.
         USERNAME("username", Host, RefusedFirst): String = text(short_text),
             example(r#""haclusterd@example.com""#), refusal(NO_LOGIN);
-        /// Password of the login.
+        /// The password for the SMTP server.
         /// Values: text.
         PASSWORD("password", Host, RefusedFirst, Secret): secret::Secret = mail_password,
             example(r#""SECRET""#), refusal(NO_LOGIN), keepalived("auth_pass");
-        /// Send alerts about the cluster.
+        /// The recipients get the cluster's alerts.
         /// Values: `true`, `false`.
         ALERTS("alerts", HostOverrides): bool = boolean, default("true");
     }
 
-    /// `[[vrrp]]`: A [virtual router](vrrp.md). It also has these keys of [`[[vip]]`](#vip): `name`, `addresses`,
-    /// `interface`, `label`, `routes`, `rules`, `preempt`, `preempt_delay`, `real_prefix`, `notify…` and `smtp_alert`.
+    /// `[[vrrp]]`: Each table defines a [virtual router](vrrp.md), which shares addresses with keepalived or a hardware
+    /// router by VRRP. If all hosts run haclusterd, use `[[vip]]` instead. This table also accepts these keys of
+    /// `[[vip]]`: `name`, `addresses`, `interface`, `label`, `routes`, `rules`, `preempt`, `preempt_delay`,
+    /// `real_prefix`, `notify…` and `smtp_alert`.
     vrrp "vrrp." {
-        /// Move with the others, but are not in adverts.
+        /// Further addresses that move with the router, but are not listed in its adverts.
         /// Values: list of addresses.
         EXCLUDED("excluded", Host): Vec<Address> = texts(place::address);
-        /// Interval of announcements while master.
+        /// How often the master repeats its gratuitous ARP. With `"0s"`, it only sends it after a takeover.
         /// Values: 0 s to 1 h.
         ANNOUNCE_REFRESH("announce_refresh", Host): Duration = time(ZERO..=MINUTE * 60), default("'0s'");
-        /// Number of the group; unique on the link.
+        /// The virtual router ID. No other virtual router on the link may use it.
         /// Values: 1 to 255. Default: required.
         VRID("vrid", Host): u8 = count(1..=255), example("51"), keepalived("virtual_router_id");
-        /// 255: this host has the addresses whenever its virtual router runs.
+        /// The host with the highest priority becomes master. With 255, this host has the addresses whenever its router
+        /// runs.
         /// Values: 1 to 255. Default: `node.priority`.
         PRIORITY("priority", Host): u8 = count(1..=255);
-        /// Version of VRRP; keepalived's default for IPv4 is 2.
+        /// The version of VRRP. keepalived's default for IPv4 is 2.
         /// Values: 2, 3.
         VERSION("version", Host): Version = number(vrrp_version), default("3");
-        /// Time between two adverts.
+        /// The time between two heartbeats (adverts) of the master.
         /// Values: 10 ms to 40.95 s; version 2: 1 s to 255 s.
         ADVERT_INTERVAL("advert_interval", Host): Duration = time(MS * 10..=SECOND * 255), default("'1s'"),
             keepalived("advert_int");
-        /// `master`: do not wait three intervals at start.
+        /// The state at the start. With `master`, the router does not first wait three intervals for another master.
         /// Values: `master`, `backup`.
         STATE("state", Host): bool = word(&[("master", true), ("backup", false)]), default("'backup'");
-        /// The [password](vrrp.md#authentication) of all hosts; version 2 only.
+        /// The password that all hosts share. Only version 2 has one.
         /// Values: 1 to 8 ASCII characters.
         PASSWORD("password", Host, Secret): secret::Secret = text(vrrp_password), keepalived("auth_pass");
-        /// How to use the password.
+        /// `pass` sends the password in clear text, and `ah` signs the adverts with the password.
         /// Values: `pass`, `ah`.
         AUTHENTICATION("authentication", Host): bool = word(&[("pass", false), ("ah", true)]), default("'pass'");
-        /// Sign adverts, and refuse others.
-        /// Values: list of numbered keys.
+        /// The [keys](vrrp.md#authentication) for signed adverts. The first one signs, and all are accepted.
+        /// Values: list such as `["1 file:PATH"]`.
         HMAC_KEYS("hmac_keys", Host, Secret): Vec<HmacKey> = texts(hmac::key);
-        /// Allowed difference between clocks; 0: any.
+        /// By how much the hosts' clocks may differ with `hmac_keys`. 0 s allows any difference.
         /// Values: 0 s to 300 s. Default: 3 intervals, at least 5 s.
         HMAC_WINDOW("hmac_window", Host): Duration = time(ZERO..=hmac::MAX_WINDOW);
         // Whether this router signs its adverts, and whether it refuses those without an HMAC.
-        /// The last two also accept adverts without a signature.
+        /// With `enforce`, the router refuses unsigned adverts. With `permissive`, it accepts them. With
+        /// `receive-only`, it accepts them and does not sign its own.
         /// Values: `enforce`, `permissive`, `receive-only`.
         HMAC_MODE("hmac_mode", Host): (bool, bool) =
             word(&[("enforce", (true, true)), ("permissive", (true, false)), ("receive-only", (false, false))]),
             default("'enforce'");
-        /// Send adverts only to these, accept only theirs.
-        /// Values: list of addresses. Default: none: multicast.
+        /// The router exchanges adverts only with these hosts, by unicast.
+        /// Values: list of addresses. Default: multicast.
         UNICAST_PEERS("unicast_peers", Host): Vec<UnicastPeer> = texts(unicast_peer);
-        /// Source of adverts; for IPv6, the link-local address.
-        /// Values: address of this host. Default: first of the interface.
+        /// The source address of the adverts. For IPv6, use the link-local address.
+        /// Values: address of this host. Default: the interface's first address.
         SOURCE("source", Host): IpAddr = text(ip);
-        /// Where adverts are sent without `unicast_peers`.
+        /// The address to which multicast adverts are sent.
         /// Values: multicast address. Default: 224.0.0.18, ff02::12.
         MULTICAST_GROUP("multicast_group", Host): IpAddr = text(ip);
-        /// Additional time for which the virtual router stays backup after the daemon's start.
+        /// An extra time for which the router stays backup after the daemon starts.
         /// Values: 0 s to 4294 s.
         STARTUP_DELAY("startup_delay", Host): Duration = time(ZERO..=SECOND * 4294), default("'0s'");
-        /// `false`: no fault while the interface is down.
+        /// The router enters the fault state while its interface is down.
         /// Values: `true`, `false`.
         TRACK_LINK("track_link", Host): bool = boolean, default("true");
-        /// May be down; any other `dev` or `iif` then causes a fault.
+        /// Interfaces that may be down without causing the fault state, although an address, route or rule names them.
         /// Values: interface names.
         UNTRACKED_INTERFACES("untracked_interfaces", Host): Vec<String> = texts(interface);
-        /// The checksum of sent adverts covers a pseudo header (version 3 with IPv4); both forms are accepted.
+        /// The checksum of IPv4 adverts in version 3 includes a pseudo header, as in keepalived. Set `false` for
+        /// routers that follow RFC 9568.
         /// Values: `true`, `false`.
         CHECKSUM_PSEUDO_HEADER("checksum_pseudo_header", Host): bool = boolean, default("true");
-        /// `false`: announce the addresses, but accept no packets.
+        /// With `false`, the master announces the addresses, but accepts no packets addressed to them.
         /// Values: `true`, `false`.
         ACCEPT("accept", Host, Switch): bool = boolean, default("true");
-        /// All routers of a [group](#group) are master, or none.
+        /// Virtual routers with the same group name become master together or not at all.
         /// Values: name.
         GROUP("group", Host): String = text(vip_name);
-        /// Checks that change this router's priority.
+        /// The health checks that apply to this router.
         /// Values: list of checks. Default: all checks.
         TRACK("track", Host): Vec<Track> = track::of_router;
-        /// Use the MAC address of the group.
+        /// The addresses use VRRP's virtual MAC address, as with keepalived's `use_vmac`.
         /// Values: `true`, `false`.
         VIRTUAL_MAC("virtual_mac", Host): bool = boolean, default("false");
-        /// Interface that has this MAC address.
-        /// Values: interface name. Default: `vrrp.VRID`, IPv6: `vrrp6.VRID`.
+        /// The name of the interface that is created for `virtual_mac`.
+        /// Values: interface name. Default: `vrrp.VRID`, or `vrrp6.VRID` for IPv6.
         VIRTUAL_MAC_INTERFACE("virtual_mac_interface", Host): String = text(interface);
     }
 
-    /// `[[group]]`: Programs and mails for a [group of virtual routers](vrrp.md#groups) as a whole. It also has
-    /// `notify…` and `smtp_alert` of [`[[vip]]`](#vip). `notify` gets the arguments `GROUP NAME STATE 0`.
+    /// `[[group]]`: Use this table to run programs or send mail when a whole [group of virtual routers](vrrp.md#groups)
+    /// changes its state. It also accepts the keys `notify…` and `smtp_alert` of `[[vip]]`. The program in `notify`
+    /// gets the arguments `GROUP NAME STATE 0`.
     group "group." {
-        /// The `group` of the virtual routers.
+        /// The name that the virtual routers have in their key `group`.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: required.
         NAME("name", Host): String = text(vip_name), example(r#""G1""#);
     }
 
-    /// `[[instance]]`: A name under which a VIP runs notify programs and appears in the FIFO, instead of its own.
-    /// `migrate --finish` writes these for a sync group. It also has `notify…` and `smtp_alert` of [`[[vip]]`](#vip).
+    /// `[[instance]]`: When `haclusterd migrate --finish` turns a sync group of keepalived into one VIP, it writes
+    /// these tables, so that your notify programs and the FIFO still get the old instance names. The table also accepts
+    /// the keys `notify…` and `smtp_alert` of `[[vip]]`.
     instance "instance." {
-        /// The name that the programs get.
+        /// The name that the programs get instead of the VIP's name.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: required.
         NAME("name", Host): String = text(vip_name), example(r#""VI_1""#);
-        /// The VIP whose state it has.
+        /// The VIP whose changes of state are reported under this name.
         /// Values: name. Default: required.
         VIP("vip", Host): String = text(vip_name), example(r#""web""#);
-        /// A [`[[group]]`](#group) that has this state too.
+        /// A `[[group]]` that reports the same changes of state.
         /// Values: name.
         GROUP("group", Host): String = text(vip_name);
     }
 
-    /// `[notify]`: A FIFO that gets the changes of state, as in keepalived.
+    /// `[notify]`: This table makes the daemon write each change of a VIP's state to a FIFO, like keepalived's
+    /// `notify_fifo`.
     notify "notify." {
-        /// Gets one line per change.
+        /// The FIFO, which gets one line for each change.
         /// Values: absolute path. Default: required.
         FIFO("fifo", Host): PathBuf = text(absolute), example(r#""/run/haclusterd/notify""#);
-        /// Reads the FIFO.
-        /// Values: program and arguments, as a list.
+        /// A program that the daemon starts to read the FIFO.
+        /// Values: program and arguments.
         FIFO_SCRIPT("fifo_script", Host): Words = program;
-        /// Runs the script and owns a new FIFO.
+        /// The user who runs `fifo_script`, and who owns the FIFO if the daemon creates it.
         /// Values: `USER` or `USER:GROUP`. Default: the daemon's.
         USER("user", Host): String = text(short_text);
     }
 
-    /// `[[setup]]`: Programs that prepare the host before the daemon serves a VIP, and undo that after it has stopped.
+    /// `[[setup]]`: Each table names programs that prepare the host when the daemon starts, and clean up when it stops.
+    /// Several tables start in their written order, and stop in the opposite order.
     setup "setup." {
-        /// Prepares the host; tables start in their order.
+        /// Runs before the daemon serves any VIP.
         /// Values: program and arguments. Default: this or `stop` is required.
         START("start", Host): Words = program, example(r#"["/PATH", …], stop, or both"#);
-        /// Undoes `start`; tables stop in the opposite order.
+        /// Runs after the daemon has stopped serving.
         /// Values: program and arguments. Default: this or `start` is required.
         STOP("stop", Host): Words = program;
-        /// User who runs both programs.
+        /// The user who runs both programs.
         /// Values: `USER` or `USER:GROUP`. Default: the daemon's.
         USER("user", Host): String = text(short_text);
-        /// A program is ended after this time.
+        /// A program is killed if it takes longer than this.
         /// Values: 1 s to 1000 s.
         TIMEOUT("timeout", Host): Duration = time(SECOND..=SECOND * 1000), default("'10s'");
     }
 
-    /// `[[service]]`: A [balanced service](balancing.md).
+    /// `[[service]]`: Each table defines a [service](balancing.md) whose connections the kernel (IPVS) distributes
+    /// among real servers, like keepalived's `virtual_server`.
     service "service." {
-        /// Name in logs and metrics.
+        /// The name of the service in logs and metrics.
         /// Values: text. Default: the first address.
         NAME("name", Host): String = text(vip_name);
         /// The protocol that clients use.
         /// Values: `tcp`, `udp`, `sctp`.
         PROTOCOL("protocol", Host): Protocol = text(protocol), default("'tcp'");
-        /// Where clients connect; port 0 means all ports.
+        /// The addresses to which clients connect. Port 0 means all ports.
         /// Values: `IP:PORT`, `fwmark N`, `fwmark N ipv6`. Default: required.
         ADDRESSES("addresses", Host), example(r#"["10.0.0.100:80"]"#), keepalived("virtual_ipaddress");
-        /// How a server is chosen; see `man ipvsadm`.
+        /// The algorithm that chooses a server. `man ipvsadm` describes them.
         /// Values: `rr`, `wrr`, `lc`, `wlc`, `lblc`, `lblcr`, `sh`, `mh`, `dh`, `fo`, `ovf`, `sed`, `nq`, `twos`.
         SCHEDULER("scheduler", Host): &str = text(scheduler), default("'wlc'");
-        /// `fallback` and `port` are for the schedulers `sh` and `mh`, and `one-packet` is for UDP.
+        /// Options of the scheduler. `fallback` and `port` are for `sh` and `mh`, and `one-packet` is for UDP.
         /// Values: `fallback`, `port`, `one-packet`, `flag-3`.
         FLAGS("flags", Host): Vec<u32> = texts(|word| one_of(word, &Scheduling::FLAGS));
-        /// How long a client stays with its server.
+        /// How long new connections of a client go to the same server.
         /// Values: 1 s to 24 days.
         PERSISTENCE("persistence", Host): Duration = time(SECOND..=MAX_IPVS_TIME);
-        /// Such a network counts as one client.
+        /// For `persistence`, all addresses in a network of this size are treated as one client.
         /// Values: prefix length. Default: one address.
         PERSISTENCE_PREFIX("persistence_prefix", Host);
-        /// Sum of weights that healthy servers must have.
+        /// The service is up while the weights of its healthy servers add up to at least this number.
         /// Values: from 1.
         QUORUM("quorum", Host): u32 = count(1..=i32::MAX), default("1");
-        /// The sum of weights must pass `quorum` by this much.
+        /// The service only comes up at `quorum` plus this number, and only goes down below `quorum` minus this number.
         /// Values: from 0.
         HYSTERESIS("hysteresis", Host): u32 = count(0..=i32::MAX), default("0");
-        /// Run all `notify_down` when the service is removed.
+        /// The `notify_down` programs also run when the daemon stops or removes the service.
         /// Values: `true`, `false`.
         NOTIFY_AT_STOP("notify_at_stop", Host): bool = boolean, default("false");
-        /// Checks of all servers except sorry servers.
-        /// Values: [tables](#servicecheck).
+        /// The health checks for all servers except sorry servers.
+        /// Values: `[[service.check]]` tables.
         CHECK("check", Host);
         /// The real servers.
-        /// Values: [tables](#serviceserver).
+        /// Values: `[[service.server]]` tables.
         SERVER("server", Host);
 
         // `[[service.server]]` has these too.
-        /// How packets get to the servers.
+        /// How packets reach the servers: by direct routing, NAT or a tunnel.
         /// Values: `dr`, `nat`, `tun`. Default: required.
         METHOD("method", Host): Forwarding = text(forwarding), example(r#""dr", "nat" or "tun""#);
-        /// A failed server gets weight 0, and keeps its connections.
+        /// A failed server gets weight 0 instead of being removed, so it keeps its connections.
         /// Values: `true`, `false`.
         INHIBIT_ON_FAILURE("inhibit_on_failure", Host): bool = boolean, default("false");
-        /// Runs when the quorum is gained.
+        /// Runs when the service reaches its `quorum`.
         /// Values: program and arguments.
         NOTIFY_UP("notify_up", Host): Program = notify_program;
-        /// Runs when the quorum is lost.
+        /// Runs when the service loses its `quorum`.
         /// Values: program and arguments.
         NOTIFY_DOWN("notify_down", Host): Program = notify_program;
     }
 
-    /// `[[service.server]]`: A real server. It can override `method` and `inhibit_on_failure` of its service. Its own
-    /// `notify_up` and `notify_down` run when its checks pass or fail.
+    /// `[[service.server]]`: Each table adds a real server to the `[[service]]` above it. A server can have its own
+    /// `method` and `inhibit_on_failure`. It also accepts `notify_up` and `notify_down`, which run when its checks pass
+    /// or fail.
     server "service.server." {
-        /// Address of the server; only `nat` can change the port.
+        /// The address of the server. Its port may only differ from the service's with the method `nat`.
         /// Values: `IP`, `IP:PORT`. Default: required.
         ADDRESS("address", Host): SocketAddr = text(server_address), example(r#""10.0.0.21""#);
-        /// 0: no new connections.
+        /// The server's share of new connections. With 0, it gets none.
         /// Values: 0 to 65535.
         WEIGHT("weight", Host): u32 = count(0..=65_535), default("1");
-        /// Replaces the other servers while they have no quorum.
+        /// This server is only used while the other servers do not reach the service's `quorum`.
         /// Values: `true`, `false`.
         SORRY("sorry", Host): bool = boolean, default("false");
-        /// The server gets no new connections at this number; 0 means no limit.
+        /// The server gets no new connections once it has this many. 0 means no limit.
         /// Values: from 0.
         MAX_CONNECTIONS("max_connections", Host): u32 = count(0..=i32::MAX), default("0");
-        /// The server gets new connections again below this number; 0 means 3/4 of `max_connections`.
+        /// A full server gets connections again once it has fewer than this. 0 means 3/4 of `max_connections`.
         /// Values: from 0.
         RESUME_CONNECTIONS("resume_connections", Host): u32 = count(0..=i32::MAX), default("0");
-        /// Checks of this server.
-        /// Values: [tables](#servicecheck).
+        /// The health checks for this server alone.
+        /// Values: `[[service.server.check]]` tables.
         CHECK("check", Host);
     }
 
-    /// `[[service.check]]`: A check of real servers; `[[service.server.check]]` is the same for one server. It also has
-    /// the keys of [`[[check]]`](#check), except `weight`.
+    /// `[[service.check]]`: Each table defines a health check for the real servers of a `[[service]]`. Write
+    /// `[[service.server.check]]` to check only one server. Both also accept the keys of `[[check]]`, except `weight`.
     server_check "service.check." {
-        /// What to check. For `http`, `url` is a path, or a URL such as `https://{server}:8443/up`. For `tcp`, `udp`
-        /// and `ping`, `address` is the server's by default.
+        /// What the check tests. `tcp`, `udp` and `ping` use the server's address by default. `http` needs a `url`,
+        /// such as `/up` or `https://{server}:8443/up`.
         /// Values: such as `http`, `tcp`, `udp`, `ping`, `script`. Default: required.
         KIND("kind", Host), example(r#""http""#);
-        /// A failed check is repeated after this time, until `fall` is reached.
+        /// How soon a failed run is repeated, until `fall` runs have failed.
         /// Values: 0 s to 10 min. Default: `interval`.
         RETRY_DELAY("retry_delay", Host): Duration = time(ZERO..=MINUTE * 10);
-        /// For `script`: exit codes 2 to 255 set weights 0 to 253.
+        /// For `script`: the exit codes 2 to 255 set the server's weight to 0 to 253.
         /// Values: `true`, `false`.
         SETS_WEIGHT("sets_weight", Host): bool = boolean, default("false");
     }
 
-    /// `[ipvs]`: The kernel's load balancer.
+    /// `[ipvs]`: This table tunes the kernel's load balancer (IPVS). You only need it to change its timeouts, or to
+    /// copy its connections to other hosts.
     ipvs "ipvs." {
-        /// An idle connection is forgotten after this time.
+        /// How long the kernel remembers an idle TCP connection.
         /// Values: 1 s to 24 days. Default: the kernel's, 15 min.
         TCP_TIMEOUT("tcp_timeout", Host): Duration = time(SECOND..=MAX_IPVS_TIME);
-        /// A closed connection is forgotten after this time.
+        /// How long the kernel remembers a closed TCP connection.
         /// Values: 1 s to 24 days. Default: the kernel's, 2 min.
         TCP_FIN_TIMEOUT("tcp_fin_timeout", Host): Duration = time(SECOND..=MAX_IPVS_TIME);
-        /// A UDP client is forgotten after this time.
+        /// How long the kernel remembers a silent UDP client.
         /// Values: 1 s to 24 days. Default: the kernel's, 5 min.
         UDP_TIMEOUT("udp_timeout", Host): Duration = time(SECOND..=MAX_IPVS_TIME);
-        /// Kernels exchange all connections there, by unauthenticated multicast.
+        /// The hosts exchange their balanced connections on this interface, so that these survive a failover. The
+        /// exchange uses multicast without authentication.
         /// Values: interface name.
         SYNC_INTERFACE("sync_interface", Host): String = text(interface);
-        /// Identifies that exchange; the same on all hosts.
+        /// The ID for the exchange on `sync_interface`. It must be the same on all hosts.
         /// Values: 0 to 255.
         SYNC_ID("sync_id", Host): u8 = count(0..=255), default("0");
     }
 
-    /// `[files]`: What this host [shares](files.md) with the hosts that it trusts. `haclusterd files trust` writes it.
+    /// `[files]`: This table lets other hosts [copy files](files.md) to and from this one, such as nginx's
+    /// configuration and certificates. The command `haclusterd files trust` writes it.
     files "files." {
         /// The directories that trusted hosts may read and replace.
         /// Values: 1 to 16 absolute paths.
         PATHS("paths", Host): Vec<PathBuf> = texts(shared_files::path), default(r#"["/etc/nginx", "/etc/letsencrypt"]"#);
-        /// The hosts that may do that, and so run anything as root here.
+        /// The trusted hosts. Because they can replace these files, they can run anything as root here.
         /// Values: list of `NAME KEY`, as `haclusterd files key` prints them. Default: required.
         TRUSTED("trusted", Host): Vec<Trusted> = texts(shared_files::trusted), example("[]");
     }
 
-    /// `[web]`: The [HTTP server](configuration.md#the-http-server) for metrics and the status page.
+    /// `[web]`: This table turns on the node's [HTTP server](configuration.md#the-http-server). You need it for
+    /// Prometheus metrics and for the status page.
     web "web." {
-        /// Address of the HTTP server.
+        /// The address and port of the HTTP server.
         /// Values: `IP:PORT`. Default: required.
         LISTEN("listen", Host): SocketAddr = text(socket_address), example(r#""127.0.0.1:9746""#);
-        /// Also serve the status page.
+        /// The server also shows the status page.
         /// Values: `true`, `false`.
         PAGE("page", Host): bool = boolean, default("false");
-        /// Names that clients may use for this server.
+        /// The DNS names under which clients may reach the server. An IP address always works.
         /// Values: list of DNS names.
         HOSTS("hosts", Host): Vec<String> = texts(|name| Ok(name.to_owned()));
     }
