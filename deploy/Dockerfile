@@ -2,6 +2,7 @@
 # haclusterd alone:          docker build -f deploy/Dockerfile -t haclusterd --target haclusterd .
 # Of a binary that is there: cargo build --release, and --build-arg BINARY=prebuilt
 # With a commit or tag in --version: --build-arg BUILD_COMMIT=$(git rev-parse HEAD)
+# Without that argument, --version ends with +unknown. Docker before version 23 needs DOCKER_BUILDKIT=1.
 ARG BINARY=build
 
 FROM rust:1-slim-bookworm AS build

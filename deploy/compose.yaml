@@ -1,4 +1,4 @@
-# Two nodes with nginx and a witness, each on a host of its own: docs/reference/container.md.
+# Two nodes with nginx and a witness, each on a host of its own: docs/guide/container.md.
 #
 # The same file on each host, beside it a file `.env`:
 #
@@ -7,6 +7,12 @@
 #     SERVERS=server 10.0.0.21:80; server 10.0.0.22:80;
 #
 # Then `docker-compose up -d lb1` on the first host, `… lb2` on the second, `… wit1` on the third.
+#
+# To try all three on one machine, create a network:
+#
+#     docker network create --subnet 10.99.0.0/24 --ip-range 10.99.0.128/25 lb
+#
+# Set NETWORK=lb, VIP=10.99.0.100/24 and LB1=10.99.0.129 in `.env`. Start lb1 first, so that it gets that address.
 
 x-node: &node
   image: ${IMAGE:-haclusterd-nginx}

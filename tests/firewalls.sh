@@ -253,7 +253,7 @@ failover STOP
 failover KILL
 
 say "$firewall: a failover to a host that has just closed a connection from the same client port"
-# That one client may get no reset (docs/reference/vips.md). All others must.
+# That one client may get no reset ("Connections after a failover" in docs/development/protocol.md). All others must.
 reused_port=$client_port
 for host in lb1 lb2; do
     # A host that has just handed the VIP over refuses it for a moment.

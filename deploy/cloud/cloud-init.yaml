@@ -2,6 +2,8 @@
 # The user data of all hosts. The image has haclusterd and nginx. See docs/guide/unattended.md.
 bootcmd:
   # Runs before the daemon starts. An image that was made from a member has that member's key, which no second host may use.
+  # Such a clone never creates a cluster, because the old one may still exist. If it has the lowest address, no other host creates one
+  # either. To allow a new cluster, delete /etc/haclusterd/never-create and reboot.
   - |
       (
       set -eu

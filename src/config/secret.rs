@@ -1,4 +1,6 @@
 //! Keeps secrets out of messages. Other nodes, the status page and alerts show what a node reports.
+//!
+//! If a server or program repeats a secret, the secret is replaced by `(hidden)`.
 
 use super::error::Fault;
 use std::fmt;
@@ -77,7 +79,7 @@ pub(crate) fn shown_command(words: &[String]) -> &str {
 }
 
 /// A program's output without the arguments that it repeats. Paths, URLs, addresses, ports and the names of options stay,
-/// because they explain a failure.
+/// because they explain a failure. Arguments that are shorter than `MIN_PART` stay too.
 #[must_use]
 pub(crate) fn without_arguments(output: &str, words: &[String]) -> String {
     let mut hidden = Vec::new();

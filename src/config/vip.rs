@@ -118,7 +118,8 @@ impl Vip {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     pub net: IpNet,
-    /// `None`: the interface of the VIP.
+    /// `None`: the interface of the VIP. If an address's own interface is down or missing, the node still serves the other addresses
+    /// of a `[[vip]]`, but a `[[vrrp]]` is in fault.
     pub interface: Option<String>,
     /// IPv4 only.
     pub label: Option<String>,

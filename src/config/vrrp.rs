@@ -72,6 +72,9 @@ pub struct Hmac {
 }
 
 /// A macvlan interface with the group's MAC address. It exists only while this node is master.
+///
+/// Addresses with `dev` keep the MAC address of that interface. Excluded addresses of the other family use the virtual MAC address
+/// too, unlike in keepalived.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VirtualMac {
     pub interface: String,

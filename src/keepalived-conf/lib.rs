@@ -39,6 +39,16 @@
 //! ```
 //! Each step limits its time and memory, so that no file can exhaust them: there are limits for files, lines, lengths,
 //! nesting and findings.
+//!
+//! # Known differences from keepalived 2.2.7
+//! - A file that an `@id` line includes is read once. keepalived reads it twice, and reports duplicates.
+//! - If `net_namespace` names a missing namespace, this parser continues. keepalived stops reading.
+//! - After a definition with several lines, this parser also replaces the other definitions in that line. keepalived does not.
+//! - A missing quotation mark is not reported in a line for another host, or after a backslash.
+//! - A group with a colon, as in `notify "/bin/true" root :root`, works as in keepalived 2.4. Version 2.2.7 ignores the program.
+//! - The path of an include is validated differently if it ends with a backslash, or has a `{` without `}`.
+//! - Mistakes that make keepalived hang or crash are errors here: a definition that uses itself, some unclosed quotes, and
+//!   `HTTP_GET` without `url`.
 #![forbid(unsafe_code)]
 #![warn(missing_docs, unreachable_pub)]
 

@@ -2,6 +2,8 @@
 # run.sh DIRECTORY HACLUSTERD [TEST...]: applies deploy/cloud/aws to moto, boots hosts with its user data, and breaks them.
 # Installs OpenTofu, its AWS provider, moto and the AWS command line in DIRECTORY. The logs of the last run are in DIRECTORY/run.
 # Everything else runs in new namespaces, which have no route to the outside. `make recipe NAME=aws` runs this.
+# IAM, the metadata service, the instance refresh, the lifecycle hook, cloud-init, APT and systemd are stand-ins.
+# Not tested: Terraform, Debian's image, the security groups, the endpoint, SSH, hung hosts and a failed refresh.
 set -euo pipefail
 place=$(realpath -m "$1")
 binary=$(realpath "$2")

@@ -1,5 +1,5 @@
 //! Attacks a cluster of three nodes while a client uses the VIP. No request may fail, and the VIP must not move.
-//! docs/reference/security.md refers to these tests.
+//! docs/reference/security.md lists the attacks that remain possible.
 //!
 //! HOSTILE_SECONDS sets how long each attack lasts.
 

@@ -1,5 +1,5 @@
 //! Migrates two hosts from keepalived to haclusterd while a client sends requests, with the commands of
-//! docs/reference/keepalived.md.
+//! docs/guide/from-keepalived.md.
 
 use crate::lab::{self, Observation};
 use crate::net::Net;

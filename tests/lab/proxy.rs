@@ -1,4 +1,4 @@
-//! The recipe "nginx as a reverse proxy": README's steps for an application that is slow and unreliable, with many
+//! The recipe "nginx as a reverse proxy": its steps for an application that is slow and unreliable, with many
 //! configurations of nginx. The check must test nginx, and leave the application and the logs alone.
 
 pub mod backups;

@@ -1,5 +1,7 @@
 #!/usr/bin/env bash
 # openstack.sh DIRECTORY HACLUSTERD: tests docs/guide/openstack.md on OVN, without Neutron. `make recipe NAME=cloud` runs this.
+# A stand-in for Neutron turns the page's commands into OVN's.
+# Not tested: IPv6 VIPs, several hypervisors, the kernel's datapath, DPDK itself, and clients behind a security group.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"
@@ -207,6 +209,8 @@ common_faults "Three hosts"
 lose_quorum "Three hosts"
 
 say "Three hosts: without the check of sequence numbers, clients are reset after a crash"
+# Connection tracking in user space learns the wrong sequence numbers of the new owner's challenges, and then drops the clients' packets.
+# A cloud's operator can turn that check off for all guests, and must repeat this after each start of Open vSwitch.
 ovn ovs-appctl dpctl/ct-disable-tcp-seq-chk
 crash '^reset$'
 say Passed

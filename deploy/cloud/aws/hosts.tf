@@ -67,7 +67,7 @@ resource "aws_launch_template" "host" {
   image_id      = data.aws_ami.debian.id
   instance_type = var.instance_type
   key_name      = var.key_name
-  # EC2 allows 16 KB.
+  # EC2 allows 16 KB after compression. The module needs about 4 KB, and the rest is left for `setup`.
   user_data = base64gzip("#cloud-config\n${local.user_data}")
   tags      = local.tags
 
@@ -114,7 +114,11 @@ resource "aws_autoscaling_group" "hosts" {
     version = aws_launch_template.host.latest_version
   }
 
-  # A host is in service once boot.sh reports that it is ready.
+  # A host is in service once boot.sh reports that it is ready. A host that is not ready within 15 minutes is replaced.
+  # `aws autoscaling describe-scaling-activities` lists the launches, and `aws ec2 get-console-output --latest` shows a host's console.
+  #
+  # AWS replaces hung hosts one by one, and waits for each successor. The first successor needs a majority, so if two of three hosts
+  # hang, an operator must terminate both.
   initial_lifecycle_hook {
     name                 = local.hook
     lifecycle_transition = "autoscaling:EC2_INSTANCE_LAUNCHING"

@@ -36,6 +36,7 @@ fn family(ip: &IpAddr) -> &'static str {
     if ip.is_ipv4() { "ipv4" } else { "ipv6" }
 }
 
+/// Returns the configuration for FRR. With `bfd`, the routers must already have BFD. Otherwise, FRR 10.3 gets no session.
 fn frr(vips: &[IpAddr], routers: &[IpAddr], own_as: u32, bfd: bool) -> String {
     let mut text = String::new();
     for (name, word) in [("ipv4", "ip"), ("ipv6", "ipv6")] {

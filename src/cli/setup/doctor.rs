@@ -141,6 +141,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
     {
         print::text(&format!("note: {}\n", table::printable(note)));
     }
+    // According to their configurations, this applies to the kernels of Raspberry Pi OS, and of RHEL 8.8 and 9.2.
     if crate::io::sys::sockets::cannot_reset() {
         print::text(
             "note: this kernel lacks SOCK_DESTROY (CONFIG_INET_DIAG_DESTROY), so this host cannot reset connections when \

@@ -26,6 +26,7 @@ use std::path::{Path, PathBuf};
 pub(in crate::cli) const LOCAL_ONLY: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), config::DEFAULT_PORT);
 /// The same with a keepalived.conf. Docker's swarm mode, which often runs beside keepalived, takes the default port.
+/// Nothing is sent to this port. It only keeps a second daemon from starting.
 const WITHOUT_CLUSTER: SocketAddr = SocketAddr::new(LOCAL_ONLY.ip(), 17946);
 
 /// Convert a keepalived.conf into a haclusterd.toml.
@@ -187,7 +188,8 @@ pub(in crate::cli) fn source(
 }
 
 /// Creates the identity of a node that runs a keepalived.conf, at its first start. VRRP needs nothing that outlasts a boot.
-/// So if the state directory cannot be written, `options` gets one beside the control socket.
+/// So if the state directory cannot be written, `options` gets one beside the control socket. Standby and events then end with a
+/// boot, and `migrate` is refused.
 pub(in crate::cli) fn create_identity(options: &mut Options) -> Result<(), String> {
     let Source::Keepalived { node, .. } = &mut options.config else { return Ok(()) };
     let Err(error) = create_if_missing(&options.state_dir, &node.name) else { return Ok(()) };

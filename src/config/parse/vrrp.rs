@@ -29,7 +29,8 @@ pub(in crate::config) fn routers(
         let router = router(&mut section, problems, node, seen);
         for mut router in router.map(split_families).unwrap_or_default() {
             check_vrid(&section, problems, &routers, &router);
-            // The same link-local address can be on several interfaces.
+            // The same link-local address can be on several interfaces. Such an address has no fence: if the daemon hangs, the
+            // address ends with its lifetime.
             if routers.iter().any(|other| other.vip.id == router.vip.id) {
                 router.vip.id =
                     id_without_address(router.vrid, router.vip.interface.as_deref().unwrap_or_default());

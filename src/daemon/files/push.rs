@@ -4,6 +4,9 @@
 //! 2. Each host says whether it would accept the version. One refusal ends the push.
 //! 3. One host after the other installs it. Those without a VIP go first, so clients normally never see a version that fails.
 //! 4. After a failure, the earlier hosts restore their files.
+//!
+//! A push goes on if its command is interrupted. If the pushing daemon dies, the hosts that have installed the version keep it, and the
+//! others catch up. Each path has its own versions, so the renewal of a certificate does not send unfinished edits of `/etc/nginx`.
 
 use super::receiver::{self, Pusher};
 use super::{SharedFiles, blocking};

@@ -1,4 +1,7 @@
 //! Writes `keepalived.data`, `keepalived.stats` and `keepalived.json`, with the fields that monitoring programs read.
+//!
+//! Those programs are the Prometheus exporters of gen2brain and mehdy. The counters for a wrong length, packet type or kind of
+//! authentication stay 0.
 
 use crate::config::{Address, Config, Kind, Vrrp};
 use crate::daemon::core::queues::{QueueSender, ToCore};

@@ -4,6 +4,11 @@
 //! as a member, without releasing its addresses. VRRP still decides then. Once all hosts have joined and each VIP has an
 //! owner, the virtual routers end. They return if a host leaves, because that one uses VRRP again. For
 //! the last step, see [`finished`].
+//!
+//! The restart as a member only moves a VIP if the master is so busy that the restart takes three advert intervals. Until all hosts
+//! have finished, the owner sends VRRP adverts with priority 255, so that a host that is installed again stays a backup.
+//!
+//! A member follows a change of its address, unless it was given `--listen`. In that case, `migrate --listen ADDR` sets the new one.
 
 use crate::config::keepalived::{Node, Tolerated};
 use crate::config::{Membership, Source};

@@ -1,4 +1,7 @@
 //! Notes in the history when a VIP is down and when it is served again, and makes the lines for the log.
+//!
+//! A node that is cut off notes `UNKNOWN`. That entry disappears when the node is back, if the others have served the VIP meanwhile.
+//! An outage is not listed if no daemon was running to see it.
 
 use crate::io::api::history::{History, MIN_OUTAGE_MS, Note};
 use haclusterd_proto::control::{MemberState, Snapshot, Vip};

@@ -1,4 +1,6 @@
 //! Which of several hosts without a cluster creates it (rules N1 to N3).
+//!
+//! If the creator is destroyed just as it creates the cluster, the other hosts wait until an operator replaces or resets them.
 
 use haclusterd_proto::founding::Message;
 use std::collections::BTreeSet;

@@ -2,6 +2,8 @@
 //!
 //! A firewall that drops adverts lets ARP pass, so the master probes its own address. If adverts are only lost in one
 //! direction, those of the other master keep arriving, even from another link.
+//!
+//! Answers of the default gateway and of an ARP proxy are ignored. Any other host that answers is treated as a master.
 
 use super::router::Advert;
 use crate::text::reason::OtherMaster;

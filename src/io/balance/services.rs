@@ -20,6 +20,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long a daemon that stops waits until the services are removed and their notify programs have ended.
+/// A slow host with thousands of services can need longer. The daemon then logs a warning, and the remaining services stay in the
+/// kernel until its next start.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The services that this host must run.

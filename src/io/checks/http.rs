@@ -20,7 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Interval, timeout_at};
 
-/// Number of bytes that are read of the response's body.
+/// Number of bytes that are read of the response's body. With `md5`, the rest is read too, but not kept. The head must be under
+/// 1 MiB, and the check's timeout covers the whole response.
 const MAX_BODY: usize = 64 * 1024;
 
 pub(super) struct Checker {

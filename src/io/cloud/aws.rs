@@ -251,6 +251,9 @@ impl Aws {
 
     /// These actions have no dry run, and would take the VIP if it is free. So they get an address for which they can change nothing: one that no
     /// subnet has (RFC 3849), or the interface's own one.
+    ///
+    /// Untested assumption: AWS tests the permission before it refuses to assign an address that the interface already has.
+    /// This test does not show whether the interface has room for another address.
     async fn test_private(&self) -> Result<()> {
         let (actions, key, address): (&[&str], _, _) = match self.ip {
             IpAddr::V4(_) => {

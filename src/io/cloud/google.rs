@@ -225,6 +225,9 @@ impl Api for Google {
         Ok(())
     }
 
+    /// Creates this instance's route, and deletes the other routes to the VIP. No check tests the permission `compute.instances.use`.
+    ///
+    /// Untested assumption: Google accepts a project's number in the `network` of a route.
     async fn assign(&mut self) -> Result<()> {
         let mut route = json!({
             "name": self.route,

@@ -143,6 +143,10 @@ impl Oracle {
         self.send("PUT", &format!("/privateIps/{}", self.id), &[("if-match", etag)], body).await
     }
 
+    /// Moves the address to this instance, or creates it again if it was deleted. Only that second case needs the policy's lines for
+    /// `subnets` and `public-ips`.
+    ///
+    /// Untested assumption: Oracle frees a deleted address at once, so that another instance can create it.
     async fn assign_private(&mut self) -> Result<()> {
         let body = json!({ "vnicId": self.vnic });
         let is_outdated = |response: &Response| matches!(response.status.as_u16(), 404 | 412);

@@ -16,6 +16,8 @@ fn drop_ins() -> impl Iterator<Item = PathBuf> {
 }
 
 /// Writes the hook, and the drop-ins for systemd. `program`: the path of haclusterd.
+///
+/// Each drop-in skips the renewal if another trusted host owns the first VIP. It also pushes after each run, in case the hook has failed.
 pub(crate) fn install(program: &Path) -> Result<(), String> {
     let quoted = shlex::try_quote(program.to_str().unwrap_or_default()).map_err(cannot("name", program))?;
     let hook = format!(

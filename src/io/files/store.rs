@@ -8,7 +8,8 @@
 //!
 //! Files are changed in place, because nginx can only test them there. Before that, the journal names the trees before and after.
 //! One replacement of `state.json` then ends the journal and records the version. So after a crash, either the new version is
-//! whole, or the journal brings the old files back.
+//! whole, or the journal brings the old files back. After a crash of the host, `haclusterd-nginx.service` restores them before nginx
+//! starts. Without that unit, the daemon restores them when it starts.
 
 use super::tree::{Contents, Digest, List, Tree};
 use super::{cannot, disk};

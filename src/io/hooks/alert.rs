@@ -26,7 +26,8 @@ const NEW_MS: u64 = 35_000;
 const ALERTMANAGER_TIME: Duration = Duration::from_secs(300);
 /// Maximum time to wait for Alertmanager's clock.
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Times are sent this much earlier, because the clock that was read may be that of a reverse proxy.
+/// Times are sent this much earlier. Alertmanager's clock is read from the `Date` of its answer to HEAD, which a reverse proxy may have
+/// set. So such a proxy's clock may be at most this far ahead of Alertmanager's.
 const CLOCK_MARGIN: Duration = Duration::from_secs(5);
 /// The same margin if Alertmanager's clock is unknown.
 const UNKNOWN_CLOCK_MARGIN: Duration = Duration::from_secs(24 * 3600);

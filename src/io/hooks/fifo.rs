@@ -1,4 +1,6 @@
 //! Writes keepalived's notify FIFO, and runs the program that reads it. While the reader is slow, lines wait in a queue.
+//!
+//! The lines are `INSTANCE "NAME" STATE PRIORITY` and `GROUP "NAME" STATE 0`, as in keepalived 2.2.7.
 
 use crate::config::hooks::Fifo;
 use crate::io::sys::command::{Account, Invocation};
@@ -70,8 +72,8 @@ impl FifoWriter {
     }
 }
 
-/// Opens the FIFO, and creates it if it is missing. It is opened for reading and writing, so that this does not wait for a reader.
-/// Looking up the FIFO's user can block, so do not call this in the background thread.
+/// Opens the FIFO, and creates it with mode 0600 if it is missing. It is opened for reading and writing, so that this does not wait for
+/// a reader. Looking up the FIFO's user can block, so do not call this in the background thread.
 pub(super) fn open(fifo: &Fifo) -> Result<OwnedFd, String> {
     let path = &fifo.path;
     let failed = |error: rustix::io::Errno| format!("{}: {}", path.display(), std::io::Error::from(error));

@@ -12,6 +12,9 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 static LAST_FOUND: Mutex<Option<String>> = Mutex::new(None);
 
 /// Returns the host name if it has a domain, otherwise its canonical name. `None`: neither has a domain. Blocks.
+///
+/// This name is the default of `mail.hello`. It also replaces a `node.name` without a dot after the `@` in `mail.from`. Without a full
+/// name, both use `node.name`.
 pub(super) fn full() -> Option<String> {
     let name = rustix::system::uname().nodename().to_string_lossy().into_owned();
     if is_full(&name) {

@@ -107,6 +107,8 @@ fn send(QueuedMail { settings, node, changed }: &QueuedMail) -> Result<Option<St
 }
 
 /// Makes one attempt to send a mail. Blocks. If it has reached only some recipients, returns why the others were refused.
+/// The accepted recipients then get the mail only once. `alert test` and the sender's events name the refused ones, and the verdict does
+/// not change.
 pub(super) fn send_once(settings: &Mail, node: &str, letter: &Letter) -> Result<Option<String>, String> {
     let result = Outgoing::new(settings, node, host_name::full(), letter)?.send(&[]);
     result.map_err(|reason| format!("{}:{}: {reason}", settings.host, settings.port))

@@ -22,6 +22,8 @@ pub(super) struct Message<'a> {
     state: &'static str,
     old_owner: &'a str,
     new_owner: &'a str,
+    /// Orders the runs of the old and the new owner. If an API can compare a value, such as a tag, a program can store the epoch
+    /// there and refuse a lower one.
     epoch: u64,
     reason: &'a str,
     /// All of it in one sentence.

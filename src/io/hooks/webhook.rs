@@ -42,6 +42,9 @@ pub(super) fn for_chat(text: &str) -> String {
 
 /// Sends `body`. Blocks, for example while a name server looks up the host, so call this in a separate thread.
 ///
+/// `timeout` covers the name lookup, the proxy, TLS and the whole reply, so a slow server cannot extend it. The reply's head may have
+/// 64 KiB, and a proxy's reply to CONNECT 128 KiB.
+///
 /// # Errors
 /// If there is no response before the timeout, or its status is not 2xx.
 pub(super) fn post(webhook: &Webhook, body: Post, timeout: Duration) -> Result<(), String> {

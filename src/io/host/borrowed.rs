@@ -3,6 +3,10 @@
 //!
 //! The master serves and announces them, as keepalived does. It neither fences nor deletes them, because the
 //! host may have no other address. Under another master, they are [strays](super::strays).
+//!
+//! With multicast and no `source`, adverts come from another address of the subnet, except with priority 255.
+//! While an address is borrowed, a restart of the daemon causes a new election, and `migrate` refuses to go on.
+//! Once an operator has removed the address, the daemon adds it as its own.
 
 use super::interfaces::Interfaces;
 use crate::config::Vip;

@@ -27,6 +27,7 @@ use std::sync::{Arc, Mutex};
 /// Why a VIP cannot be installed.
 pub(crate) const INTERFACE_GONE: &str = "its interface is gone";
 /// Maximum number of interfaces without a VIP that the fence covers, and whose MAC addresses other members learn.
+/// Interfaces with addresses come first. ARP answers from interfaces beyond this limit are treated as conflicts.
 const MAX_OTHER_INTERFACES: usize = 16;
 
 /// An interface of this host.

@@ -74,6 +74,9 @@ impl Prefixes {
     }
 
     /// Like [`Prefixes::choose`], for a VIP with `real_prefix`.
+    ///
+    /// Sets `promote_secondaries`, so that the host keeps its own addresses and routes when the VIP leaves. If that fails, an IPv4
+    /// address stays a /32 in a subnet where the host has none. Addresses on `lo` stay a /32 or /128.
     pub(crate) fn choose_real(&mut self, ifindex: u32, configured: IpNet) -> IpNet {
         let single = IpNet::from(configured.addr());
         // The kernel refuses two scopes in one subnet, and the host's address in 169.254.0.0/16 has the scope link.

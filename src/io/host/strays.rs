@@ -1,5 +1,11 @@
 //! Finds *strays*: addresses of a VIP that another program has left on the VIP's own interface, such as a killed keepalived.
 //! They keep this host from taking a cluster's VIP. They may serve clients, so they stay until another host owns the VIP.
+//!
+//! These addresses are never removed:
+//!
+//! - a `listen` address, and the only source of a virtual router's adverts
+//! - a copy on another interface, or on one that answers no ARP
+//! - a copy of a VIP with a cloud or BGP, or of a virtual router with priority 255
 
 use super::borrowed::Borrowed;
 use super::interfaces::Interfaces;

@@ -130,7 +130,8 @@ fn check_dates_and_purpose(certificate: &X509Certificate<'_>, now: UnixTime) -> 
     }
 }
 
-/// The common name only counts if there is no subjectAltName (RFC 6125, 6.4.4).
+/// Checks the name of a certificate that is trusted itself. Only such a certificate may have its name in the common name, and only
+/// if there is no subjectAltName (RFC 6125, 6.4.4). The common name cannot be a wildcard.
 fn check_name(
     der: &CertificateDer<'_>,
     certificate: &X509Certificate<'_>,

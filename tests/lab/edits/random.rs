@@ -1,4 +1,4 @@
-//! Edits, reloads, restarts and undos on three nodes, compared with the rules in the manual.
+//! Edits, reloads, restarts and undos on three nodes, compared with the rules of "Reloads and copies" in docs/development/protocol.md.
 
 use super::{ADDRESSES, THREE, VIP, until_status_has};
 use crate::in_parallel;

@@ -1,4 +1,5 @@
-//! `OK` means that the backup would serve. docs/guide/maintenance.md has the same table.
+//! `OK` means that the backup would serve. docs/guide/maintenance.md sums up the table below, in
+//! "What `OK` says about a backup".
 
 use super::VIP;
 use crate::lab::{Lab, answering_host};

@@ -1,4 +1,7 @@
 //! The first start of a node in a container, at which it creates a cluster or joins one.
+//!
+//! The token only matters at the first start, and for a node that the cluster has forgotten. While a member is missing, the node looks
+//! up `HACLUSTERD_JOIN` every 5 s, so containers find each other after all addresses have changed.
 
 use super::TOKEN_DIRECTORY;
 use super::environment::Environment;

@@ -26,7 +26,8 @@ pub(crate) fn write(doc: &mut Doc<'_>, model: &Model) {
 }
 
 /// Writes VIPs and virtual routers with the same addresses. Only the virtual routers get notifications, because VRRP decides
-/// until they are removed.
+/// until they are removed. `migrate` runs this form until the last host has joined. A reload can remove the `[[vrrp]]` tables in
+/// any order of the hosts.
 pub(crate) fn write_both(doc: &mut Doc<'_>, model: &Model) {
     for instance in model.instances.iter().filter(|instance| stays_router(model, instance)) {
         let what = format!("{} stays a virtual router", instance.name);
@@ -329,7 +330,8 @@ struct Written<'m> {
 }
 
 /// Adds `checks` to the VIPs, unless each one tracks `all` checks in the same way. The result does not depend on the order
-/// of the instances, because it must be the same on every host.
+/// of the instances, because it must be the same on every host. If a tracked interface has different names on the hosts, the
+/// operator must give its check the same `name` on all of them.
 fn add_checks(doc: &mut Doc<'_>, model: &Model, vips: &[Written<'_>], all: &[Track], names: &Names) {
     let has_two_effects = |track: &Track| {
         all.iter().any(|other| is_same_check(track, other) && effect(model, track) != effect(model, other))

@@ -339,7 +339,7 @@ keys! {
         FALL("fall", HostOverrides): u32 = count(1..=100);
         /// A negative [weight](checks.md#weight-and-priority) lowers the node's priority while the check is down, and a
         /// positive one raises it while the check is up. With 0, a failure makes the node give up its VIPs.
-        /// Values: -253 to 253. Default: 0.
+        /// Values: -253 to 253. Default: 0; 1 for `file`.
         WEIGHT("weight", HostOverrides);
         /// A passed run is treated as failed, and a failed one as passed.
         /// Values: `true`, `false`.

@@ -1,4 +1,7 @@
 //! Metrics in the format of Prometheus, for `/metrics` and `haclusterd metrics`. docs/reference/metrics.md lists them.
+//!
+//! Members that have left have no metrics. Only alive members have `haclusterd_member_check_failed` and `haclusterd_member_role`, and
+//! only other nodes have `haclusterd_member_paths`. The quantiles of `haclusterd_core_late_seconds` are 0.999 and 1, the maximum.
 
 use haclusterd_proto::control::{Health, Member, MemberState, Snapshot, Vip, VipState};
 use haclusterd_proto::member::CheckState;

@@ -98,6 +98,8 @@ impl Finder {
     }
 
     /// Returns all masters that could serve this host's clients. If the last one has died, notes those that ran beside it.
+    /// So the check fails even if a second nginx was already running. That one is only watched after its restart, or if the usual pid
+    /// file names it.
     fn search(&mut self, usual: Option<u32>, vips: &[IpAddr], seen_at: u64) -> Vec<Master> {
         let mut pids: Vec<u32> = processes::all().filter(|pid| is_master(*pid)).collect();
         // A new worker has its master's title for a moment.
@@ -128,6 +130,10 @@ impl Finder {
     }
 
     /// Chooses among masters in the same place. `usual`: the one in the usual pid file.
+    ///
+    /// The master that was found last stays. Otherwise, the one in the usual pid file wins, and then the one on port 80 or 443.
+    /// Among containers with their own network, the one that `docker-proxy` publishes on a web port comes before all these. While
+    /// that container is dead, an application's nginx can be taken for it. The VIP's closed ports then show the failure.
     fn choose(
         &self,
         mut masters: Vec<Master>,

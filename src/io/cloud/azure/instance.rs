@@ -10,6 +10,9 @@ use std::net::IpAddr;
 
 pub(super) const METADATA_HEADERS: &[(&str, &str)] = &[("metadata", "true")];
 /// The values of `azEnvironment`, each with its API.
+///
+/// Untested assumption: the metadata service names the French and German sovereign clouds as Azure's SDKs do. If it does not, users
+/// must set `AZURE_API_URL`.
 const ENVIRONMENTS: [(&str, &str); 6] = [
     ("AzurePublicCloud", "https://management.azure.com"),
     ("AzureChinaCloud", "https://management.chinacloudapi.cn"),

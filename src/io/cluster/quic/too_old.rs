@@ -2,6 +2,9 @@
 //!
 //! To such a node, the refusal looks like a failure of this one. As one of two voters, it then takes the VIPs, so this node
 //! must leave them alone for as long as that one runs. Its handshakes show that: it dials at least every two seconds.
+//!
+//! The releases 0.1.1 to 0.3.0 are refused. 0.4.0 and 0.5.0 can connect, but that is not supported. 0.1.0 cannot connect at all, so with
+//! two voters, both may own a VIP.
 
 use super::link::Link;
 use super::{Event, Shared, code, locked};

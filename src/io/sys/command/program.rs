@@ -1,4 +1,6 @@
 //! Refuses programs that other users can change, because those users could run any code with the daemon's rights.
+//! This applies to checks, hooks, `notify…`, `fifo_script`, a check's `restart` and nginx itself. In the text after `sh -c`, the
+//! program of each command is examined. A shared directory with the sticky bit, such as `/tmp`, is allowed.
 //!
 //! This module follows a path itself: it opens each directory, link and file below the one before, and checks its owner and
 //! mode. If all of them pass, no other user can make the path lead elsewhere afterward, so the program is started by its path.
