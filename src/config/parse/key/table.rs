@@ -99,21 +99,20 @@ keys! {
     }
 
     /// `[cluster]`: This table sets how the nodes vote, and how fast a failover is. Most clusters work with the
-    /// defaults. After a change that needs a restart, restart one node after the other.
+    /// defaults.
     cluster "cluster." {
-        /// The largest number of voters that the cluster chooses among its nodes.
+        /// At most this many nodes vote on the owners of the VIPs. They are the voters.
         /// Values: 1, 3, 5, 7.
         VOTERS_MAX("voters_max", Cluster): usize = number(odd_voters), default("3");
-        /// What a node of a [pair](configuration.md#two-voters) does when it loses contact with the other. With `hold`,
-        /// it serves the VIPs and risks a split brain. With `release`, it serves none.
+        /// What a node does in a [cluster of two](configuration.md#two-voters) when it loses contact with the other
+        /// node. With `hold`, it serves the VIPs and risks a split brain. With `release`, it serves none.
         /// Values: `hold`, `release`.
         ON_MINORITY("on_minority", Cluster, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
-        /// If one of three voters stays down, the other two act as a pair, so that either can serve alone. This risks a
-        /// split brain.
+        /// If one of three voters stays down, either of the other two may serve alone. This risks a split brain.
         /// Values: `true`, `false`.
         PAIR_FALLBACK("pair_fallback", Cluster): bool = boolean, default("false");
-        /// A voter that [shuts down](operations.md#shutting-all-hosts-down) gives up its vote, so that the last running
-        /// host still serves. After a full shutdown, the cluster waits for that host.
+        /// If you [shut the hosts down](operations.md#shutting-all-hosts-down) one by one, the last one still serves.
+        /// When you start them again, the VIPs wait for that host.
         /// Values: `true`, `false`.
         YIELD_VOTES("yield_votes", Cluster): bool = boolean, default("true");
         /// The cluster removes a node that has been absent for this long.
@@ -122,7 +121,7 @@ keys! {
         /// The cluster moves VIPs to distribute them among nodes of equal priority.
         /// Values: `true`, `false`.
         SPREAD("spread", Cluster): bool = boolean, default("false");
-        /// If no node is healthy, `hold` keeps each VIP on a node, and `release` leaves it without an owner.
+        /// If no node is healthy, `hold` still gives each VIP an owner, and `release` leaves the VIPs without one.
         /// Values: `hold`, `release`.
         ALL_FAILED("all_failed", Cluster, AlwaysShown): bool = word(IS_RELEASE), default("'hold'");
         /// A [preset](configuration.md#advert-interval-and-lease) for `advert_interval` and `lease`. Needs a restart.
@@ -139,7 +138,8 @@ keys! {
         /// Values: 50 ms to 60 s. Default: from `profile`.
         LEASE("lease", Cluster): Duration = time(MIN_LEASE..=MAX_LEASE),
             restart(|old, new| old.cluster.timers != new.cluster.timers);
-        /// A node of a pair only takes over while this address answers, which makes a split brain less likely.
+        /// The address of your router. In a cluster of two, a node only takes over while the router answers, which
+        /// makes a split brain less likely.
         /// Values: IP address.
         GATEWAY("gateway", Cluster): IpAddr = text(ip);
         /// A VIP goes to a healthy node rather than one with a failed check, whatever the priorities and weights are.
@@ -148,7 +148,7 @@ keys! {
         /// Only these nodes may change the members and settings of the cluster.
         /// Values: list of node names. Default: all nodes.
         MANAGED_FROM("managed_from", Cluster): Vec<String> = texts(name);
-        /// `haclusterd init` writes this key for nodes of release 0.6.0. Do not change it.
+        /// `haclusterd init` writes this key for compatibility with release 0.6.0. Do not change it.
         /// Values: 2.
         LEVEL("level", Cluster): u8 = number(level);
     }
@@ -168,7 +168,8 @@ keys! {
         /// Values: as for `listen`.
         SECOND_LISTEN("second_listen", Host): SocketAddr = text(node_address),
             restart(|old, new| old.node.second_listen != new.node.second_listen);
-        /// A witness votes, but never owns a VIP. To change this key, run `haclusterd reset`, and join again.
+        /// With `witness`, this node votes, but never owns a VIP. To change this key, run `haclusterd reset`, and join
+        /// again.
         /// Values: `member`, `witness`.
         ROLE("role", Host): Role = text(role), default("'member'"),
             restart(|old, new| old.node.role != new.node.role);
@@ -181,21 +182,22 @@ keys! {
         /// Further addresses at which this node looks for the other nodes.
         /// Values: list of `IP[:PORT]` or `NAME[:PORT]`.
         SEEDS("seeds", Host): Vec<Seed> = texts(str::parse::<Seed>);
-        /// A file with a join token. The node uses it to join again after `forget_after` has removed it.
+        /// A file with a join token. If the cluster has removed this node because of `forget_after`, the node joins
+        /// again with that token.
         /// Values: absolute path.
         TOKEN_FILE("token_file", Host): PathBuf = text(absolute);
         /// The DSCP value that marks packets to other nodes, such as 48 for CS6.
         /// Values: 0 to 63.
         DSCP("dscp", Host): u8 = count(0..=63), default("0"), restart(|old, new| old.node.dscp != new.node.dscp);
-        /// How long a notify program waits for the previous one to end, before both run at once.
-        /// Values: 0 s to 60 s. Default: until that one ends or is killed after 60 s.
+        /// How long a notify script waits for the previous one to end. After this time, both run at once.
+        /// Values: 0 s to 60 s. Default: until the previous one has ended.
         NOTIFY_WAIT("notify_wait", Host): Duration = time(ZERO..=SECOND * 60);
         /// The daemon runs with real-time priority, so that a busy host does not delay it.
         /// Values: `true`, `false`.
         REALTIME("realtime", Host, Switch): bool = boolean, default("true"),
             restart(|old, new| old.node.realtime != new.node.realtime);
-        /// The owner keeps the next owner informed of open connections, which that node resets after a failover. With
-        /// `false`, it leaves out those of the last 10 to 20 s.
+        /// With `true`, a failover resets the open connections of this node, so that clients do not hang. With `false`,
+        /// it misses those opened in the last 10 to 20 s.
         /// Values: `true`, `false`.
         TRACK_CONNECTIONS("track_connections", Host, Switch): bool = boolean, default("true"),
             restart(|old, new| old.node.track_connections != new.node.track_connections);
@@ -232,8 +234,8 @@ keys! {
         /// The routing rules that move with the VIP, written as for `ip rule add`.
         /// Values: list of texts.
         RULES("rules", Cluster, FileWins), keepalived("virtual_rules");
-        /// A node that is preferred or has a higher priority takes the VIP from a healthy owner. With `role`, the
-        /// default is `false`.
+        /// A node takes the VIP from a healthy owner if it has a higher priority, or comes earlier in `prefer`. If the
+        /// VIP has a `role`, the default is `false`.
         /// Values: `true`, `false`.
         PREEMPT("preempt", Cluster, Switch, AlwaysShown): bool = boolean, default("true");
         /// How long a node waits before it takes the VIP because of `preempt`.
@@ -264,19 +266,21 @@ keys! {
         /// Values: `true`, `false`.
         SMTP_ALERT("smtp_alert", HostOverrides): bool = boolean, default("false");
 
-        /// How often the owner repeats its gratuitous ARP. With `"0s"`, it only sends it after a takeover.
+        /// How often the owner repeats its gratuitous ARP. With `"0s"`, the owner only sends it after a takeover.
         /// Values: 0 s to 1 h.
         ANNOUNCE_REFRESH("announce_refresh", Cluster): Duration = time(ZERO..=MINUTE * 60),
             default("'30s'");
-        /// How long a previous owner keeps serving (drains) its open connections after a
+        /// How long a previous owner keeps serving its open connections after a
         /// [planned move](connections.md#after-a-switchover).
-        /// Values: 0 s to 24 h. Default: 10 min for a proxy's VIP without a `role`, otherwise 0 s.
+        /// Values: 0 s to 24 h. Default: 10 min for a proxy such as nginx; 0 s for other services, or if the VIP has a
+        /// `role`.
         FINISH("finish", Cluster): Duration = time(ZERO..=DAY);
-        /// A previous owner only drains connections to these ports, and resets the others.
-        /// Values: list of TCP ports. Default: 80, 443, and those of `balance` and of nginx's `http` block.
+        /// After a planned move, the previous owner keeps serving the connections to these ports. All other connections
+        /// are reset.
+        /// Values: list of TCP ports. Default: 80, 443, and the ports in `balance` and in nginx's `http` block.
         FINISH_PORTS("finish_ports", Cluster): BTreeSet<u16> = tcp_ports(MAX_FINISH_PORTS), since(Level::FINISH_PORTS);
-        /// How long the new owner waits after a [failover](connections.md#after-a-failover) before it resets the old
-        /// connections, in case their host has only paused.
+        /// After a [failover](connections.md#after-a-failover), the new owner waits this long before it resets the open
+        /// connections, in case the previous owner has only paused.
         /// Values: 0 s to 20 s. Default: 3 s; 0 s with a lease under 500 ms.
         RESET_DELAY("reset_delay", Cluster): Duration = time(ZERO..=Duration::from_secs(20));
         /// The owner distributes connections to these ports
@@ -291,15 +295,15 @@ keys! {
         /// Values: `arp`, `bgp`.
         ANNOUNCE("announce", Cluster): Announce = text(Announce::parse), default("'arp'");
         /// The health checks that apply to this VIP.
-        /// Values: list of check names. Default: all that are not a `role`.
+        /// Values: list of check names. Default: all checks that no VIP names as its `role`.
         CHECKS("checks", Cluster): Vec<Track> = track::of_vip,
             keepalived("track_script");
         /// A check that a node must pass to own the VIP, such as "is the primary database".
         /// Values: name of a check.
         ROLE("role", Cluster): String = text(check_name);
         /// The [ports](vips.md#ports) on which a node must listen to serve the VIP.
-        /// Values: list of up to 8 TCP ports. Default: 80, 443 and the ports in its checks' `url`, if the owner listens
-        /// on them.
+        /// Values: list of up to 8 TCP ports. Default: 80, 443 and the ports in the `url` of the VIP's checks, if the
+        /// owner listens on them.
         PORTS("ports", Cluster): BTreeSet<u16> = tcp_ports(haclusterd_proto::ports::MAX_PORTS), since(Level::PORTS);
         /// The first healthy node in this list owns the VIP, whatever the priorities are.
         /// Values: list of node names.
@@ -316,7 +320,7 @@ keys! {
     }
 
     /// `[[check]]`: Each table defines a [health check](checks.md). When it fails on a node, the VIPs move to a healthy
-    /// one. The key `kind` says what is tested, and many other keys only apply to certain kinds.
+    /// node. The key `kind` says what is tested, and many other keys only apply to certain kinds.
     check "check." {
         /// The unique name of the check.
         /// Values: 1 to 32 letters, digits, spaces, `- _ .`. Default: the kind.
@@ -326,20 +330,20 @@ keys! {
         /// required.
         KIND("kind", HostOverrides, Identifies, MayDiffer), example(r#""nginx""#);
         /// How often the check runs.
-        /// Values: 10 ms to 10 min. Default: 1 s; 100 ms for `file` and `interface`.
+        /// Values: 10 ms to 10 min. Default: 1 s; 100 ms for `file`, `interface` and `bgp`.
         INTERVAL("interval", HostOverrides): Duration = time(MS * 10..=MINUTE * 10);
         /// A run fails if it takes longer than this.
         /// Values: 10 ms to 10 min. Default: the interval, at least 100 ms.
         TIMEOUT("timeout", HostOverrides): Duration = time(MS * 10..=MINUTE * 10);
         /// The check is up after this many passed runs in a row.
-        /// Values: 1 to 100. Default: 1.
+        /// Values: 1 to 100. Default: 1; 15 for `bgp`.
         RISE("rise", HostOverrides): u32 = count(1..=100);
         /// The check is down after this many failed runs in a row.
         /// Values: 1 to 100. Default: 2 for `nginx`, `http`, `tcp`, `udp` and `gateway`, otherwise 1.
         FALL("fall", HostOverrides): u32 = count(1..=100);
         /// A negative [weight](checks.md#weight-and-priority) lowers the node's priority while the check is down, and a
         /// positive one raises it while the check is up. With 0, a failure makes the node give up its VIPs.
-        /// Values: -253 to 253. Default: 0; 1 for `file`.
+        /// Values: -253 to 253; -254 to 254 for `process`; -32768 to 32767 for `file`. Default: 0; 1 for `file`.
         WEIGHT("weight", HostOverrides);
         /// A passed run is treated as failed, and a failed one as passed.
         /// Values: `true`, `false`.
@@ -351,8 +355,8 @@ keys! {
             default("'undecided'");
 
         // http, and nginx with a URL
-        /// For `http` and `nginx`: the page to request. Use an IP address or `localhost`, not a DNS name. The keys that
-        /// test the page or its certificate need this key.
+        /// For `http` and `nginx`: the page to request. Use an IP address or `localhost`, not a DNS name. A check of
+        /// kind `nginx` needs `url` if it has keys such as `status`, `body` or `ca`.
         /// Values: `http://` or `https://` URL. Default: required for `http`.
         URL("url", OwnAddressOnly, Subject, SecretQuery): Url = text(check_url), example(r#""http://127.0.0.1/""#);
         /// For `http` and `nginx`: the MD5 sum that the page must have.
@@ -438,8 +442,8 @@ keys! {
         /// For `process`: the name to look for, as `ps -o comm` shows it.
         /// Values: name; only 15 characters are compared. Default: this or `command` is required.
         PROGRAM("program", HostOverrides, Subject): String = text(short_text);
-        /// For `process`: the program is a [proxy](checks.md#process) such as HAProxy, so its connections are drained
-        /// like those of nginx.
+        /// For `process`: the program is a [proxy](checks.md#process) such as HAProxy, so it keeps serving its open
+        /// connections after a planned move, as nginx does.
         /// Values: `true`, `false`.
         IS_PROXY("is_proxy", HostOverrides): bool = boolean, default("false");
         /// For `process`: at least this many processes must run.
@@ -450,7 +454,8 @@ keys! {
         QUORUM_MAX("quorum_max", HostOverrides): u32 = count(0..=1_000_000);
 
         // file, interface, gateway and ping
-        /// For `file`: a file with a number, which is multiplied by `weight` and added to the node's priority.
+        /// For `file`: a file that contains a number. The number is multiplied by `weight` and added to the node's
+        /// priority.
         /// Values: absolute path. Default: required.
         PATH("path", Host): PathBuf = text(absolute), example(r#""/etc/haclusterd/weight""#);
         /// For `interface`: the interface that must be up and have a carrier. For `gateway`: the interface for the ARP
@@ -496,8 +501,7 @@ keys! {
         /// The owner of a VIP repeats the hook at this interval.
         /// Values: 1 s to 1 day.
         RECONCILE("reconcile", HostOverrides): Duration = time(SECOND..=DAY);
-        /// The hook gets the cluster's alerts instead of the changes of VIPs. It then cannot have `vips` or
-        /// `reconcile`.
+        /// The hook gets the cluster's alerts instead of the changes of VIPs.
         /// Values: `true`, `false`.
         ALERTS("alerts", HostOverrides): bool = boolean, default("false");
         /// The format in which a webhook gets alerts.
@@ -521,7 +525,8 @@ keys! {
         /// Values: `starttls`, `tls`, `none`. Default: `tls` for port 465, otherwise `starttls`.
         TLS("tls", HostOverrides, RoutesSecret): Security =
             word(&[("starttls", Security::Starttls), ("tls", Security::Tls), ("none", Security::None)]);
-        /// The sender. If the part after the `@` is the node's name, the host's full name replaces it.
+        /// The sender's address. On the node lb1, `root@lb1` is completed to the host's full name, such as
+        /// `root@lb1.example.com`.
         /// Values: mail address. Default: required.
         FROM("from", HostOverrides): String = text(mailbox), example(r#""haclusterd@example.com""#);
         /// The recipients.
@@ -549,22 +554,22 @@ keys! {
         ALERTS("alerts", HostOverrides): bool = boolean, default("true");
     }
 
-    /// `[[vrrp]]`: Each table defines a [virtual router](vrrp.md), which shares addresses with keepalived or a hardware
-    /// router by VRRP. If all hosts run haclusterd, use `[[vip]]` instead. This table also accepts these keys of
-    /// `[[vip]]`: `name`, `addresses`, `interface`, `label`, `routes`, `rules`, `preempt`, `preempt_delay`,
-    /// `real_prefix`, `notify…` and `smtp_alert`.
+    /// `[[vrrp]]`: Each table defines a [virtual router](vrrp.md): addresses that this host shares with keepalived or a
+    /// hardware router by VRRP, like a `vrrp_instance`. If all hosts run haclusterd, use `[[vip]]` instead. A
+    /// `[[vrrp]]` also accepts these keys of `[[vip]]`: `name`, `addresses`, `interface`, `label`, `routes`, `rules`,
+    /// `preempt`, `preempt_delay`, `real_prefix`, `notify…` and `smtp_alert`.
     vrrp "vrrp." {
-        /// Further addresses that move with the router, but are not listed in its adverts.
+        /// Further addresses that move with the others, but are not listed in the VRRP adverts.
         /// Values: list of addresses.
         EXCLUDED("excluded", Host): Vec<Address> = texts(place::address);
-        /// How often the master repeats its gratuitous ARP. With `"0s"`, it only sends it after a takeover.
+        /// How often the master repeats its gratuitous ARP. With `"0s"`, the master only sends it after a takeover.
         /// Values: 0 s to 1 h.
         ANNOUNCE_REFRESH("announce_refresh", Host): Duration = time(ZERO..=MINUTE * 60), default("'0s'");
         /// The virtual router ID. No other virtual router on the link may use it.
         /// Values: 1 to 255. Default: required.
         VRID("vrid", Host): u8 = count(1..=255), example("51"), keepalived("virtual_router_id");
-        /// The host with the highest priority becomes master. With 255, this host has the addresses whenever its router
-        /// runs.
+        /// The host with the highest priority becomes master. With 255, this host always has the addresses while the
+        /// virtual router runs on it.
         /// Values: 1 to 255. Default: `node.priority`.
         PRIORITY("priority", Host): u8 = count(1..=255);
         /// The version of VRRP. keepalived's default for IPv4 is 2.
@@ -574,7 +579,8 @@ keys! {
         /// Values: 10 ms to 40.95 s; version 2: 1 s to 255 s.
         ADVERT_INTERVAL("advert_interval", Host): Duration = time(MS * 10..=SECOND * 255), default("'1s'"),
             keepalived("advert_int");
-        /// The state at the start. With `master`, the router does not first wait three intervals for another master.
+        /// The state at the start. With `backup`, this host first listens for a master for three advert intervals. With
+        /// `master`, it does not wait.
         /// Values: `master`, `backup`.
         STATE("state", Host): bool = word(&[("master", true), ("backup", false)]), default("'backup'");
         /// The password that all hosts share. Only version 2 has one.
@@ -583,20 +589,20 @@ keys! {
         /// `pass` sends the password in clear text, and `ah` signs the adverts with the password.
         /// Values: `pass`, `ah`.
         AUTHENTICATION("authentication", Host): bool = word(&[("pass", false), ("ah", true)]), default("'pass'");
-        /// The [keys](vrrp.md#authentication) for signed adverts. The first one signs, and all are accepted.
+        /// The [secrets](vrrp.md#authentication) with which adverts are signed.
         /// Values: list such as `["1 file:PATH"]`.
         HMAC_KEYS("hmac_keys", Host, Secret): Vec<HmacKey> = texts(hmac::key);
         /// By how much the hosts' clocks may differ with `hmac_keys`. 0 s allows any difference.
         /// Values: 0 s to 300 s. Default: 3 intervals, at least 5 s.
         HMAC_WINDOW("hmac_window", Host): Duration = time(ZERO..=hmac::MAX_WINDOW);
         // Whether this router signs its adverts, and whether it refuses those without an HMAC.
-        /// With `enforce`, the router refuses unsigned adverts. With `permissive`, it accepts them. With
-        /// `receive-only`, it accepts them and does not sign its own.
+        /// With `enforce`, this host refuses unsigned adverts. With `permissive`, it accepts them. With `receive-only`,
+        /// it accepts them and does not sign its own.
         /// Values: `enforce`, `permissive`, `receive-only`.
         HMAC_MODE("hmac_mode", Host): (bool, bool) =
             word(&[("enforce", (true, true)), ("permissive", (true, false)), ("receive-only", (false, false))]),
             default("'enforce'");
-        /// The router exchanges adverts only with these hosts, by unicast.
+        /// Adverts are only exchanged with these hosts, by unicast.
         /// Values: list of addresses. Default: multicast.
         UNICAST_PEERS("unicast_peers", Host): Vec<UnicastPeer> = texts(unicast_peer);
         /// The source address of the adverts. For IPv6, use the link-local address.
@@ -605,13 +611,14 @@ keys! {
         /// The address to which multicast adverts are sent.
         /// Values: multicast address. Default: 224.0.0.18, ff02::12.
         MULTICAST_GROUP("multicast_group", Host): IpAddr = text(ip);
-        /// An extra time for which the router stays backup after the daemon starts.
+        /// An extra time for which this host stays backup after the daemon starts.
         /// Values: 0 s to 4294 s.
         STARTUP_DELAY("startup_delay", Host): Duration = time(ZERO..=SECOND * 4294), default("'0s'");
-        /// The router enters the fault state while its interface is down.
+        /// The virtual router enters the fault state while its interface is down.
         /// Values: `true`, `false`.
         TRACK_LINK("track_link", Host): bool = boolean, default("true");
-        /// Interfaces that may be down without causing the fault state, although an address, route or rule names them.
+        /// If an address, route or rule names an interface that is down, the virtual router enters the fault state. The
+        /// interfaces in this list are exempt.
         /// Values: interface names.
         UNTRACKED_INTERFACES("untracked_interfaces", Host): Vec<String> = texts(interface);
         /// The checksum of IPv4 adverts in version 3 includes a pseudo header, as in keepalived. Set `false` for
@@ -624,7 +631,7 @@ keys! {
         /// Virtual routers with the same group name become master together or not at all.
         /// Values: name.
         GROUP("group", Host): String = text(vip_name);
-        /// The health checks that apply to this router.
+        /// The health checks that apply to this virtual router.
         /// Values: list of checks. Default: all checks.
         TRACK("track", Host): Vec<Track> = track::of_router;
         /// The addresses use VRRP's virtual MAC address, as with keepalived's `use_vmac`.
@@ -644,17 +651,17 @@ keys! {
         NAME("name", Host): String = text(vip_name), example(r#""G1""#);
     }
 
-    /// `[[instance]]`: When `haclusterd migrate --finish` turns a sync group of keepalived into one VIP, it writes
-    /// these tables, so that your notify programs and the FIFO still get the old instance names. The table also accepts
-    /// the keys `notify…` and `smtp_alert` of `[[vip]]`.
+    /// `[[instance]]`: `haclusterd migrate --finish` turns a sync group of keepalived into one VIP, and writes an
+    /// `[[instance]]` for each former `vrrp_instance`. That way, your notify scripts and the notify FIFO still get the
+    /// old instance names. An `[[instance]]` also accepts the keys `notify…` and `smtp_alert` of `[[vip]]`.
     instance "instance." {
-        /// The name that the programs get instead of the VIP's name.
+        /// The name that the notify scripts get instead of the VIP's name.
         /// Values: 1 to 63 letters, digits, `- _ . :`. Default: required.
         NAME("name", Host): String = text(vip_name), example(r#""VI_1""#);
         /// The VIP whose changes of state are reported under this name.
         /// Values: name. Default: required.
         VIP("vip", Host): String = text(vip_name), example(r#""web""#);
-        /// A `[[group]]` that reports the same changes of state.
+        /// The `[[group]]` whose notify scripts also run when the VIP changes its state.
         /// Values: name.
         GROUP("group", Host): String = text(vip_name);
     }
@@ -673,8 +680,9 @@ keys! {
         USER("user", Host): String = text(short_text);
     }
 
-    /// `[[setup]]`: Each table names programs that prepare the host when the daemon starts, and clean up when it stops.
-    /// Several tables start in their written order, and stop in the opposite order.
+    /// `[[setup]]`: Each table names a program that prepares the host when the daemon starts, and one that cleans up
+    /// when it stops. With several tables, the `start` programs run in the written order, and the `stop` programs in
+    /// reverse.
     setup "setup." {
         /// Runs before the daemon serves any VIP.
         /// Values: program and arguments. Default: this or `stop` is required.
@@ -717,13 +725,14 @@ keys! {
         /// The service is up while the weights of its healthy servers add up to at least this number.
         /// Values: from 1.
         QUORUM("quorum", Host): u32 = count(1..=i32::MAX), default("1");
-        /// The service only comes up at `quorum` plus this number, and only goes down below `quorum` minus this number.
+        /// The service only comes up when the weights reach `quorum` plus this number. It only goes down when they fall
+        /// below `quorum` minus this number.
         /// Values: from 0.
         HYSTERESIS("hysteresis", Host): u32 = count(0..=i32::MAX), default("0");
         /// The `notify_down` programs also run when the daemon stops or removes the service.
         /// Values: `true`, `false`.
         NOTIFY_AT_STOP("notify_at_stop", Host): bool = boolean, default("false");
-        /// The health checks for all servers except sorry servers.
+        /// The health checks for all servers, except those with `sorry = true`.
         /// Values: `[[service.check]]` tables.
         CHECK("check", Host);
         /// The real servers.
@@ -749,19 +758,21 @@ keys! {
     /// `method` and `inhibit_on_failure`. It also accepts `notify_up` and `notify_down`, which run when its checks pass
     /// or fail.
     server "service.server." {
-        /// The address of the server. Its port may only differ from the service's with the method `nat`.
+        /// The address of the server. Its port must be the service's port, unless `method` is `nat`.
         /// Values: `IP`, `IP:PORT`. Default: required.
         ADDRESS("address", Host): SocketAddr = text(server_address), example(r#""10.0.0.21""#);
         /// The server's share of new connections. With 0, it gets none.
         /// Values: 0 to 65535.
         WEIGHT("weight", Host): u32 = count(0..=65_535), default("1");
-        /// This server is only used while the other servers do not reach the service's `quorum`.
+        /// This server is a fallback, like keepalived's `sorry_server`. It is only used while the other servers do not
+        /// reach the service's `quorum`.
         /// Values: `true`, `false`.
         SORRY("sorry", Host): bool = boolean, default("false");
         /// The server gets no new connections once it has this many. 0 means no limit.
         /// Values: from 0.
         MAX_CONNECTIONS("max_connections", Host): u32 = count(0..=i32::MAX), default("0");
-        /// A full server gets connections again once it has fewer than this. 0 means 3/4 of `max_connections`.
+        /// After a server has reached `max_connections`, it gets new connections again once it has fewer than this. 0
+        /// means 3/4 of `max_connections`.
         /// Values: from 0.
         RESUME_CONNECTIONS("resume_connections", Host): u32 = count(0..=i32::MAX), default("0");
         /// The health checks for this server alone.
@@ -776,7 +787,7 @@ keys! {
         /// such as `/up` or `https://{server}:8443/up`.
         /// Values: such as `http`, `tcp`, `udp`, `ping`, `script`. Default: required.
         KIND("kind", Host), example(r#""http""#);
-        /// How soon a failed run is repeated, until `fall` runs have failed.
+        /// How soon the check runs again after a failed run, as long as it is not yet down.
         /// Values: 0 s to 10 min. Default: `interval`.
         RETRY_DELAY("retry_delay", Host): Duration = time(ZERO..=MINUTE * 10);
         /// For `script`: the exit codes 2 to 255 set the server's weight to 0 to 253.
@@ -796,8 +807,8 @@ keys! {
         /// How long the kernel remembers a silent UDP client.
         /// Values: 1 s to 24 days. Default: the kernel's, 5 min.
         UDP_TIMEOUT("udp_timeout", Host): Duration = time(SECOND..=MAX_IPVS_TIME);
-        /// The hosts exchange their balanced connections on this interface, so that these survive a failover. The
-        /// exchange uses multicast without authentication.
+        /// The hosts copy their IPVS connections to each other over this interface, so that the connections survive a
+        /// failover. They use multicast without authentication.
         /// Values: interface name.
         SYNC_INTERFACE("sync_interface", Host): String = text(interface);
         /// The ID for the exchange on `sync_interface`. It must be the same on all hosts.
@@ -811,7 +822,7 @@ keys! {
         /// The directories that trusted hosts may read and replace.
         /// Values: 1 to 16 absolute paths.
         PATHS("paths", Host): Vec<PathBuf> = texts(shared_files::path), default(r#"["/etc/nginx", "/etc/letsencrypt"]"#);
-        /// The trusted hosts. Because they can replace these files, they can run anything as root here.
+        /// The hosts that may read and replace the files in `paths`. That lets them run anything as root on this host.
         /// Values: list of `NAME KEY`, as `haclusterd files key` prints them. Default: required.
         TRUSTED("trusted", Host): Vec<Trusted> = texts(shared_files::trusted), example("[]");
     }

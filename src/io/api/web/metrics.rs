@@ -89,12 +89,20 @@ fn cluster(registry: &mut Registry, snapshot: &Snapshot) {
     add_gauges(registry, build_info, [(labels, Some(1.0))].into_iter());
     let gauges = [
         ("health", "0: OK, 1: DEGRADED, 2: DOWN", f64::from(snapshot.summary().state as u8)),
-        ("level", "The level that a release needs to be a member", f64::from(cluster.level.0)),
-        ("voters", "Number of voters", cluster.voters.len() as f64),
-        ("voters_in_contact", "Voters that answer this node", cluster.voters_in_contact as f64),
-        ("voters_needed", "Voters that make a majority", cluster.quorum as f64),
-        ("voters_version", "Version of the voter set", cluster.voters_version as f64),
-        ("members_alive", "Members that are alive, including this node", cluster.members_alive as f64),
+        (
+            "level",
+            "The feature level that a node's release must support to be in this cluster",
+            f64::from(cluster.level.0),
+        ),
+        ("voters", "Number of nodes that vote", cluster.voters.len() as f64),
+        ("voters_in_contact", "Number of voters that answer this node", cluster.voters_in_contact as f64),
+        ("voters_needed", "Number of voters that make a majority", cluster.quorum as f64),
+        (
+            "voters_version",
+            "A number that rises when the list of voters changes",
+            cluster.voters_version as f64,
+        ),
+        ("members_alive", "Number of nodes that are alive, including this one", cluster.members_alive as f64),
         ("fence", "1: the kernel blocks a VIP when its lease expires", flag(cluster.fence)),
         ("warnings", "Number of warnings in `haclusterd status`", snapshot.warnings.len() as f64),
     ];
@@ -121,7 +129,7 @@ fn vips(registry: &mut Registry, vips: &[Vip]) {
         ("vip_has_owner", "1: the VIP has an owner, as far as this node knows", None, |vip| {
             Some(flag(matches!(vip.state, VipState::Active | VipState::Unreachable)))
         }),
-        ("vip_owned_here", "1: this node is the owner", None, |vip| Some(flag(vip.owned_here))),
+        ("vip_owned_here", "1: this node owns the VIP", None, |vip| Some(flag(vip.owned_here))),
         ("vip_conflict", "1: another host answers for the VIP, or it has two owners", None, |vip| {
             Some(flag(vip.state == VipState::Conflict))
         }),
@@ -130,25 +138,31 @@ fn vips(registry: &mut Registry, vips: &[Vip]) {
         }),
         (
             "vip_finishing",
-            "Connections that previous owners drain; known only there and on the owner",
+            "Connections that previous owners still serve. Only they and the owner report this number",
             None,
             |vip| {
                 Some(vip.finishing.iter().filter_map(|finishing| finishing.connections).map(f64::from).sum())
             },
         ),
-        ("vip_cloud_routed", "1: the cloud sends its packets to the owner", None, |vip| {
+        ("vip_cloud_routed", "1: the cloud sends the VIP's traffic to the owner", None, |vip| {
             Some(flag(vip.cloud.as_ref()?.routes_to_owner))
         }),
-        ("vip_cloud_delay", "Time from the takeover until the cloud followed", Some(Unit::Seconds), |vip| {
-            Some(vip.cloud.as_ref()?.took_ms? as f64 / 1000.0)
-        }),
-        ("vip_cloud_unable", "Nodes to which the cloud would not move it", None, |vip| {
-            Some(vip.cloud.as_ref()?.unable.len() as f64)
-        }),
-        ("vip_term", "Number that rises with each new owner", None, |vip| Some(vip.term as f64)),
+        (
+            "vip_cloud_delay",
+            "How long the cloud took to move the VIP to its owner",
+            Some(Unit::Seconds),
+            |vip| Some(vip.cloud.as_ref()?.took_ms? as f64 / 1000.0),
+        ),
+        (
+            "vip_cloud_unable",
+            "Number of nodes that cannot move the VIP through the cloud's API",
+            None,
+            |vip| Some(vip.cloud.as_ref()?.unable.len() as f64),
+        ),
+        ("vip_term", "A number that rises with each new owner", None, |vip| Some(vip.term as f64)),
         (
             "vip_lease_remaining",
-            "Time until the lease expires; on the owner only",
+            "Time until the lease expires. Only the owner reports it",
             Some(Unit::Seconds),
             |vip| vip.lease_remaining_ms.map(|ms| ms as f64 / 1000.0),
         ),
@@ -164,37 +178,48 @@ fn vips(registry: &mut Registry, vips: &[Vip]) {
 
 fn members(registry: &mut Registry, members: &[Member]) {
     let metrics: [Metric<Member>; 9] = [
-        ("member_alive", "1: its adverts arrive", None, |member| {
+        ("member_alive", "1: the member's heartbeats arrive", None, |member| {
             Some(flag(member.state == MemberState::Alive))
         }),
         (
             "member_healthy",
-            "0: a check is failed, unknown or saturated; roles are left out",
+            "0: a check other than a `role` fails or has no result, or nginx is at its connection limit",
             None,
             |member| {
                 Some(flag(!matches!(member.health, Health::Failed | Health::Unknown | Health::Saturated)))
             },
         ),
-        ("member_priority", "Effective priority; 0: not a candidate", None, |member| {
-            Some(f64::from(member.priority.unwrap_or(0)))
+        (
+            "member_priority",
+            "The member's priority, including weights. 0: it cannot own a VIP",
+            None,
+            |member| Some(f64::from(member.priority.unwrap_or(0))),
+        ),
+        ("member_standby", "1: the member is in standby, so it takes no VIP", None, |member| {
+            Some(flag(member.standby))
         }),
-        ("member_standby", "1: it is in standby", None, |member| Some(flag(member.standby))),
-        ("member_config_differs", "1: its VIPs or timers differ from those of this node", None, |member| {
+        ("member_config_differs", "1: the member's VIPs or timers differ from this node's", None, |member| {
             Some(flag(member.config_differs))
         }),
-        ("member_sites_lacking", "Sites that a VIP needs, and that it would not serve", None, |member| {
-            Some(member.sites.as_ref()?.lacking as f64)
-        }),
-        ("member_behind", "1: another member has replaced its configuration of nginx", None, |member| {
-            Some(flag(!member.sites.as_ref()?.behind.is_empty()))
-        }),
+        (
+            "member_sites_lacking",
+            "Number of a VIP's sites that the member's nginx cannot serve",
+            None,
+            |member| Some(member.sites.as_ref()?.lacking as f64),
+        ),
+        (
+            "member_behind",
+            "1: another node has a newer nginx configuration than this member",
+            None,
+            |member| Some(flag(!member.sites.as_ref()?.behind.is_empty())),
+        ),
         (
             "member_certificate_expiry",
-            "When the first certificate of its sites expires, as Unix time",
+            "The earliest expiry among the certificates of the member's sites, as Unix time",
             Some(Unit::Seconds),
             |member| Some(member.sites.as_ref()?.first_expiry? as f64),
         ),
-        ("member_rtt", "Round-trip time; voters only", Some(Unit::Seconds), |member| {
+        ("member_rtt", "Round-trip time to the member, if it is a voter", Some(Unit::Seconds), |member| {
             member.rtt_us.map(|us| us as f64 / 1e6)
         }),
     ];
@@ -212,7 +237,11 @@ fn members(registry: &mut Registry, members: &[Member]) {
     };
     let others = members.iter().filter(|member| !member.is_self && member.state != MemberState::Left);
     let values = others.map(|member| (vec![("member", member.name.clone())], Some(paths(member))));
-    add_gauges(registry, ("member_paths", "Paths on which its messages arrive: 0, 1 or 2", None), values);
+    add_gauges(
+        registry,
+        ("member_paths", "Number of networks over which the member's messages arrive: 0, 1 or 2", None),
+        values,
+    );
 }
 
 fn checks(registry: &mut Registry, snapshot: &Snapshot) {
@@ -222,7 +251,7 @@ fn checks(registry: &mut Registry, snapshot: &Snapshot) {
         let passes = matches!(check.health, Health::Ok | Health::Warn | Health::Unchecked);
         (vec![("check", check.name.clone())], Some(flag(passes)))
     });
-    add_gauges(registry, ("check_healthy", "1: this check of this node passes", None), values);
+    add_gauges(registry, ("check_healthy", "1: the check passes on this node", None), values);
     let alive = snapshot.members.iter().filter(|member| member.state == MemberState::Alive);
     let all = alive.flat_map(|member| member.checks.iter().map(move |check| (member, check)));
     let labels = |member: &Member, label, check: &CheckState| {
@@ -232,12 +261,16 @@ fn checks(registry: &mut Registry, snapshot: &Snapshot) {
         .clone()
         .filter(|(_, check)| !is_role(check))
         .map(|(member, check)| (labels(member, "check", check), Some(flag(check.health == Health::Failed))));
-    add_gauges(registry, ("member_check_failed", "1: this check of the member has failed", None), values);
+    add_gauges(registry, ("member_check_failed", "1: the check fails on the member", None), values);
     let values = all.filter(|(_, check)| is_role(check)).map(|(member, check)| {
         let has_role = !matches!(check.health, Health::Failed | Health::Unknown);
         (labels(member, "role", check), Some(flag(has_role)))
     });
-    add_gauges(registry, ("member_role", "1: the member has this role, which a VIP follows", None), values);
+    add_gauges(
+        registry,
+        ("member_role", "1: the member passes this check, which a VIP names as its `role`", None),
+        values,
+    );
 }
 
 fn services(registry: &mut Registry, services: &[ServiceState]) {
@@ -249,22 +282,25 @@ fn services(registry: &mut Registry, services: &[ServiceState]) {
         .map(|service| (labels(service), Some(flag(service.has_quorum && service.error.is_empty()))));
     add_gauges(
         registry,
-        ("service_up", "1: the kernel runs it, and enough servers are healthy", None),
+        ("service_up", "1: the service is set up in IPVS, and enough real servers are healthy", None),
         values,
     );
     let metrics: [Metric<ServerState>; 4] = [
-        ("server_healthy", "0: a check of this real server is failed or unknown", None, |server| {
+        ("server_healthy", "0: a check of the real server fails or has no result yet", None, |server| {
             Some(flag(!matches!(server.health, Health::Failed | Health::Unknown)))
         }),
-        ("server_weight", "0: it gets no new connections", None, |server| {
+        ("server_weight", "The real server's weight. 0: it gets no new connections", None, |server| {
             Some(server.weight.unwrap_or(0).into())
         }),
-        ("server_active_connections", "Established connections", None, |server| {
+        ("server_active_connections", "Established connections to the real server", None, |server| {
             Some(server.active_connections.into())
         }),
-        ("server_inactive_connections", "Other connections that IPVS remembers", None, |server| {
-            Some(server.inactive_connections.into())
-        }),
+        (
+            "server_inactive_connections",
+            "Connections to the real server that are not established, such as closing ones",
+            None,
+            |server| Some(server.inactive_connections.into()),
+        ),
     ];
     for (name, help, unit, value) in metrics {
         let servers =
@@ -278,12 +314,17 @@ fn services(registry: &mut Registry, services: &[ServiceState]) {
 
 fn core(registry: &mut Registry, snapshot: &Snapshot) {
     let value = |name: &str| snapshot.counters.get(name).copied().unwrap_or_default() as f64;
-    add_gauge(registry, "core_realtime", "1: the core thread has real-time priority", value("core_realtime"));
+    add_gauge(
+        registry,
+        "core_realtime",
+        "1: the thread that renews leases has real-time priority",
+        value("core_realtime"),
+    );
     add_gauge(registry, "core_resident", "1: the daemon's memory stays in RAM", value("core_resident"));
     let quantiles = [("0.999", "core_late_p999_us"), ("1", "core_late_max_us")];
     let values = quantiles
         .into_iter()
         .map(|(quantile, counter)| (vec![("quantile", quantile.to_owned())], Some(value(counter) / 1e6)));
-    let help = "How late the core thread woke up in the last 5 to 10 minutes";
+    let help = "How late the thread that renews leases woke up in the last 5 to 10 minutes";
     add_gauges(registry, ("core_late", help, Some(Unit::Seconds)), values);
 }
