@@ -1,8 +1,10 @@
-# Alerts for Prometheus. Scrape every node under the job name "haclusterd": docs/reference/metrics.md.
+# Alerts for Prometheus. Scrape every node under the job name "haclusterd": docs/guide/monitoring.md.
+# Several clusters can share one job. To see a cluster's name in its alerts, give all its targets one label, such as `cluster: staging`.
 groups:
   - name: haclusterd
     rules:
       # One series per node, with the ID of its cluster: the names of VIPs and members are only unique within a cluster.
+      # Most alerts need this rule, so if you copy single alerts, copy it too.
       # If a target has its own label "cluster", Prometheus renames that of the metric to "exported_cluster".
       # The last line keeps the alerts working if haclusterd_build_info is dropped.
       - record: instance:haclusterd_cluster:info

@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 /// Maximum number of sites of one node. A name counts once for each address on which it is served.
+///
+/// If nginx has more than half as many combinations of a name and a `listen` address, the node lists none, and sites are not compared.
 pub const MAX_SITES: usize = 50_000;
 /// Maximum length of a site's name in bytes, as in the DNS.
 pub const MAX_NAME: usize = 253;

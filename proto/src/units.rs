@@ -88,7 +88,8 @@ impl Term {
     ///
     /// Terms do not fit into 31 bits. But they consist of a generation, which counts seconds, and of the number of owners since then. So the
     /// metric counts four steps for each second and one for each owner. It rises once in 8 years, and with the thousandth owner since any
-    /// node was started. Routers then follow when the previous owner's route is withdrawn.
+    /// node was started. Routers then follow when the previous owner's route is withdrawn. After a crash, that takes the hold time of 9 s,
+    /// unless BFD is used (`init --bgp-bfd`).
     #[must_use]
     pub fn metric(self) -> u32 {
         const STEPS: u64 = (1 << 30) - 1;

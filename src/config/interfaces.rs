@@ -45,6 +45,14 @@ impl Vip {
 impl Config {
     /// Puts each VIP with `find_interface` on the interface with its subnet. If there is none, it stays on its configured
     /// interface, with a warning. `networks`: see [`interface_near`].
+    ///
+    /// So a VIP's interface is the first of these that applies:
+    ///
+    /// 1. `lo`, if a cloud or BGP moves the VIP
+    /// 2. the `interface` of the `[[vip]]` in the node's file
+    /// 3. the interface that `find_interface` finds
+    /// 4. the `interface` of the `[[vip]]` in the cluster settings
+    /// 5. the `interface` in `[node]`
     pub(crate) fn find_interfaces(&mut self, networks: &[(String, IpNet)]) {
         if self.node.role == Role::Witness {
             return;

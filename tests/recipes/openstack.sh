@@ -211,6 +211,8 @@ lose_quorum "Three hosts"
 say "Three hosts: without the check of sequence numbers, clients are reset after a crash"
 # Connection tracking in user space learns the wrong sequence numbers of the new owner's challenges, and then drops the clients' packets.
 # A cloud's operator can turn that check off for all guests, and must repeat this after each start of Open vSwitch.
+# A tenant can instead give the hosts only security groups that were created with `--stateless`. These need rules for the replies to the
+# hosts' own requests.
 ovn ovs-appctl dpctl/ct-disable-tcp-seq-chk
 crash '^reset$'
 say Passed

@@ -36,6 +36,7 @@ variable "token" {
 }
 
 # An object, so that the plan knows whether there is an address, even if the same apply allocates it.
+# Do not combine it with `depends_on` on the module, because the plan can then fail.
 variable "elastic_ip" {
   description = "An existing address, which the module never releases: an aws_eip, or { public_ip = \"203.0.113.7\" }. Another address needs a new group."
   type        = object({ public_ip = string })

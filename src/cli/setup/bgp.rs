@@ -1,4 +1,10 @@
 //! The configuration for FRR and BIRD that `haclusterd init --bgp` prints. It is the same on all nodes.
+//!
+//! The route servers of AWS and Google Cloud should work as routers, but that is untested. They need a VIP outside the network's ranges,
+//! IP forwarding for the instances, and both of their addresses in `--bgp`. AWS also needs route propagation for the clients' route tables.
+//!
+//! Azure's Route Server may ignore the metric, so a host that is cut off gets traffic until its session times out. It also needs an AS
+//! number of 16 bits outside 65515 to 65520.
 
 use crate::io::sys::local::interface_near;
 use crate::io::sys::netlink::routing::PROTOCOL;

@@ -50,6 +50,9 @@ pub enum Preference {
 }
 
 /// The place of a route among others with the same [key](Route::key), as with `ip route prepend` and `append`.
+///
+/// Without one of these words, the kernel refuses a route if the host already has one with its key. A refused route or rule does not stop
+/// the VIP's move, and `status` gives the reason.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
     First,

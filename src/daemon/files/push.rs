@@ -5,6 +5,10 @@
 //! 3. One host after the other installs it. Those without a VIP go first, so clients normally never see a version that fails.
 //! 4. After a failure, the earlier hosts restore their files.
 //!
+//! In step 3, a host requests each site before and after its reload. It is a failure if a site now answers with a new 4xx or 5xx status,
+//! with a TLS error, or not within 3 s. That does not apply to a site that answered with 5xx before. A certificate that has become wrong
+//! or expired always is a failure.
+//!
 //! A push goes on if its command is interrupted. If the pushing daemon dies, the hosts that have installed the version keep it, and the
 //! others catch up. Each path has its own versions, so the renewal of a certificate does not send unfinished edits of `/etc/nginx`.
 

@@ -7,6 +7,8 @@
 //!
 //! The restart as a member only moves a VIP if the master is so busy that the restart takes three advert intervals. Until all hosts
 //! have finished, the owner sends VRRP adverts with priority 255, so that a host that is installed again stays a backup.
+//! To take that host in again, the operator runs `haclusterd remove NAME` and `haclusterd migrate` on a member. If that member has
+//! finished, the host joins as an ordinary node instead.
 //!
 //! A member follows a change of its address, unless it was given `--listen`. In that case, `migrate --listen ADDR` sets the new one.
 

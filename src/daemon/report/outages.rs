@@ -1,5 +1,7 @@
 //! Notes in the history when a VIP is down and when it is served again, and makes the lines for the log.
 //!
+//! An outage is a time of at least 3 s in which a VIP is not served. It is logged as an error, so `journalctl -u haclusterd -p err` shows it.
+//!
 //! A node that is cut off notes `UNKNOWN`. That entry disappears when the node is back, if the others have served the VIP meanwhile.
 //! An outage is not listed if no daemon was running to see it.
 

@@ -3,6 +3,10 @@
 //! For that, it needs a *copy* of the VIP's address on its loopback interface, must not answer ARP requests for the copy, and its fence must
 //! let the balanced ports pass. For a VIP with `balance`, the daemon adds the copy. For a `[[service]]`, the operator does, as on any
 //! other real server: checks would not notice if the copy ended with the daemon.
+//!
+//! While a node does not own the VIP, its `[[service]]` only balances to the node itself, so that no connection is balanced twice. If the
+//! owner's daemon is killed, nothing makes that change on its host, so some new connections fail until the daemon runs again. `balance`
+//! does not have this problem.
 
 use crate::config::service::{Ipvs, Service};
 use crate::config::{Config, Vip};

@@ -12,6 +12,8 @@ const CONTROL: u32 = 7;
 const INTERACTIVE: u32 = 6;
 
 /// Puts the socket's packets first in this host's queues.
+///
+/// That works for `pfifo_fast` and `prio`. An operator who shapes a link with classes must give these packets a class.
 pub(crate) fn raise(socket: &impl AsFd) -> io::Result<()> {
     let socket = SockRef::from(socket);
     socket.set_priority(CONTROL).or_else(|_| socket.set_priority(INTERACTIVE))

@@ -132,7 +132,7 @@ fn difference(case: &Case, text: &str, dir: &Path) -> Option<String> {
     if complaints.is_empty() && is_rejected && only_about_unused_lines(&read, text, &messages) {
         return None;
     }
-    // docs/reference/keepalived.md names these: a list without {, and a condition after a }.
+    // Known differences: unlike keepalived, haclusterd complains of a list without {, and of a condition after a }.
     let is_documented = |complaint: &String| {
         (read.findings.is_fatal() && complaint.contains(" has no block"))
             || complaint.contains("unknown keyword @")

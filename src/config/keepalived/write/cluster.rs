@@ -61,6 +61,10 @@ pub(crate) fn stays_router(model: &Model, instance: &Instance) -> bool {
 }
 
 /// Writes the VIPs. `alert` is the default of `smtp_alert`. `None`: they get no notifications.
+///
+/// A VIP gets the `interface` of its instance. If VRRP ran on a separate link, the VIP thus still depends on that link, and its connections
+/// cannot be finished. To change that, the operator sets `interface` to the one that has the address. On the owner, that reload
+/// moves the VIP.
 fn write_vips<'m>(
     doc: &mut Doc<'_>,
     model: &Model,

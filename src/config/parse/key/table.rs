@@ -189,7 +189,8 @@ keys! {
         /// The DSCP value that marks packets to other nodes, such as 48 for CS6.
         /// Values: 0 to 63.
         DSCP("dscp", Host): u8 = count(0..=63), default("0"), restart(|old, new| old.node.dscp != new.node.dscp);
-        /// How long a notify script waits for the previous one to end. After this time, both run at once.
+        /// How long a notify script waits for the previous one to end. After this time, both run at once. With this key,
+        /// a script that hangs is ended after 1 hour instead of 1 minute.
         /// Values: 0 s to 60 s. Default: until the previous one has ended.
         NOTIFY_WAIT("notify_wait", Host): Duration = time(ZERO..=SECOND * 60);
         /// The daemon runs with real-time priority, so that a busy host does not delay it.
@@ -515,7 +516,7 @@ keys! {
     }
 
     /// `[mail]`: This table lets the nodes send mail. You need it to get [alerts](alerts.md) by mail, and for the key
-    /// `smtp_alert` of a VIP.
+    /// `smtp_alert` of a VIP. Mail uses no proxy, so each node must reach the server itself.
     mail "mail." {
         /// The SMTP server.
         /// Values: `HOST:PORT`. Default: required.
@@ -682,7 +683,8 @@ keys! {
 
     /// `[[setup]]`: Each table names a program that prepares the host when the daemon starts, and one that cleans up
     /// when it stops. With several tables, the `start` programs run in the written order, and the `stop` programs in
-    /// reverse.
+    /// reverse. If a program fails, the daemon logs that and goes on. If the node keeps its VIPs during a restart of
+    /// the daemon, only `start` runs.
     setup "setup." {
         /// Runs before the daemon serves any VIP.
         /// Values: program and arguments. Default: this or `stop` is required.
