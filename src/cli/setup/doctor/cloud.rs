@@ -44,7 +44,7 @@ pub(super) fn run(config: &Config, moves: bool, socket: &Path) -> u8 {
     if config.vips.iter().all(|vip| vip.announce.cloud().is_none()) {
         let found = cloud::missing(config).pop();
         return fail(
-            &found.unwrap_or_else(|| "no VIP has the key cloud; see docs/reference/cloud.md".into()),
+            &found.unwrap_or_else(|| "no VIP has the key cloud; see docs/guide/cloud.md".into()),
         );
     }
     print::text(&format!("haclusterd {} on {}\n", crate::release::VERSION, config.node.name));

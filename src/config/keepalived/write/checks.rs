@@ -195,7 +195,7 @@ impl Doc<'_> {
         }
         if names_nginx(&command.words) {
             let what = format!("{} checks nginx", tracker.name);
-            let remedy = "haclusterd's own check of nginx notices more failures, and sooner; see docs/reference/keepalived.md";
+            let remedy = "haclusterd's own check of nginx notices more failures, and sooner; see docs/reference/checks.md";
             self.add(Kind::Note, &tracker.at, what, remedy);
         }
     }
