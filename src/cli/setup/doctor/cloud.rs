@@ -43,9 +43,7 @@ impl Report {
 pub(super) fn run(config: &Config, moves: bool, socket: &Path) -> u8 {
     if config.vips.iter().all(|vip| vip.announce.cloud().is_none()) {
         let found = cloud::missing(config).pop();
-        return fail(
-            &found.unwrap_or_else(|| "no VIP has the key cloud; see docs/guide/cloud.md".into()),
-        );
+        return fail(&found.unwrap_or_else(|| "no VIP has the key cloud; see docs/guide/cloud.md".into()));
     }
     print::text(&format!("haclusterd {} on {}\n", crate::release::VERSION, config.node.name));
     let mut report = Report::default();
