@@ -107,7 +107,7 @@ Exit codes:
 /// Remove a lost node from the cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-The node loses its key and its vote. If it still runs, use
+The cluster no longer accepts the node's key or vote. If it still runs, use
 `haclusterd leave` there instead. If --force removes a node that is alive, all
 join tokens are revoked, because that node knows them.
 
