@@ -1,10 +1,10 @@
 //! Lets new nodes join: connects the join server with the cluster document.
 
 use super::cluster_document::ClusterDocument;
+use super::file_offer::FileOffer;
 use super::{releases, tokens};
 use crate::daemon::core::queues::{QueueSender, ToCore};
 use crate::daemon::handles::Handles;
-use crate::daemon::settings::offer::FileOffer;
 use crate::engine::membership;
 use crate::io::cluster::join::{JoinServer, Offer};
 use crate::io::locked;

@@ -2,6 +2,7 @@
 
 pub(crate) mod cluster_document;
 pub(super) mod directory;
+pub(super) mod file_offer;
 pub(super) mod joins;
 pub(in crate::daemon) mod own_address;
 pub(crate) mod packed;

@@ -1,10 +1,10 @@
 //! The configuration that is in force, with the file and the cluster settings from which it was made. A node applies a new
 //! version of the settings completely, or not at all if it does not fit this node.
 
-use super::offer::FileOffer;
 use super::{Checker, Reader};
 use crate::config::settings::show::Sources;
 use crate::config::{self, Config, Membership, Source};
+use crate::daemon::cluster::file_offer::FileOffer;
 use crate::daemon::cluster::releases;
 use crate::daemon::core::queues::ToCore;
 use crate::daemon::files::SharedFiles;

@@ -2,7 +2,6 @@
 
 pub(super) mod active_config;
 mod checker;
-pub(super) mod offer;
 mod reader;
 pub(super) mod reload;
 mod replaced;

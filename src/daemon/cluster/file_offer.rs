@@ -17,7 +17,7 @@ pub(in crate::daemon) struct FileOffer {
 }
 
 impl FileOffer {
-    pub(super) fn new(file: &str, config: &Config, settings: Option<&Settings>) -> FileOffer {
+    pub(in crate::daemon) fn new(file: &str, config: &Config, settings: Option<&Settings>) -> FileOffer {
         let file = if settings.is_some() { file.to_owned() } else { config.shared_toml() };
         FileOffer { file, settings: settings.map(|settings| settings.text.clone()), vips: config.vips.len() }
     }
