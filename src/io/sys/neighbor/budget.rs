@@ -15,7 +15,8 @@ const MIN_IN_TAKEOVER: usize = 12;
 const SWITCH_LIMIT: usize = 15;
 const TAKEOVER_TIME: Duration = Duration::from_secs(7);
 /// The probes of a silent voter, and the takeover after them, have left the window after this time.
-const PAUSE_OF_TESTS: Duration = Duration::from_millis(1300);
+const MAX_PAUSE_OF_TEST: Duration = Duration::from_millis(1300);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const WINDOW: Duration = Duration::from_secs(1);
 
 static BUDGETS: Mutex<BTreeMap<u32, Budget>> = Mutex::new(BTreeMap::new());
@@ -35,6 +36,12 @@ impl Budget {
             0 => AT_REST,
             addresses => (addresses * PER_ADDRESS).max(MIN_IN_TAKEOVER),
         }
+    }
+
+    /// Whether a takeover may need the whole budget, or has left no room in it.
+    fn is_needed(&self, now: Instant) -> bool {
+        let is_full = !self.takeovers.is_empty() && self.sent.len() >= self.limit();
+        is_full || self.needed_at.is_some_and(|at| now - at < WINDOW)
     }
 }
 
@@ -71,9 +78,41 @@ pub(crate) fn note_suspicion(ifindex: u32) {
     with_budget(ifindex, |budget, now| budget.needed_at = Some(now));
 }
 
-/// Lets a test wait around a takeover, which may need the whole budget. The old owner's silence causes many tests just then.
-pub(super) async fn give_way_to_takeover(ifindex: u32) {
-    if with_budget(ifindex, |budget, now| budget.needed_at.is_some_and(|at| now - at < WINDOW)) {
-        tokio::time::sleep(PAUSE_OF_TESTS).await;
+/// The time for which one test may still wait for a takeover. The old owner's silence causes many tests just then.
+pub(super) struct Patience(Duration);
+
+impl Patience {
+    pub(super) fn new() -> Patience {
+        Patience(MAX_PAUSE_OF_TEST)
+    }
+
+    /// Waits while a takeover needs the budget. Call it before each packet.
+    pub(super) async fn give_way(&mut self, ifindex: u32) {
+        while !self.0.is_zero() && with_budget(ifindex, |budget, now| budget.is_needed(now)) {
+            self.0 = self.0.saturating_sub(POLL_INTERVAL);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tests_wait_for_the_second_of_a_takeover_and_then_for_room() {
+        let start = Instant::now();
+        let mut budget = Budget { takeovers: [start].into(), needed_at: Some(start), ..Budget::default() };
+        assert!(budget.is_needed(start + WINDOW / 2));
+
+        let later = start + WINDOW * 2;
+        budget.sent.extend([later; MIN_IN_TAKEOVER - 1]);
+        assert!(!budget.is_needed(later));
+
+        budget.sent.push_back(later);
+        assert!(budget.is_needed(later));
+
+        budget.takeovers.clear();
+        assert!(!budget.is_needed(later));
     }
 }

@@ -1,6 +1,7 @@
 //! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has sockets of its own.
 
-use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, budget, known};
+use super::budget::Patience;
+use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, known};
 use crate::engine::acks::Question;
 use haclusterd_proto::MacAddr;
 use std::net::IpAddr;
@@ -25,6 +26,7 @@ pub(crate) struct Inquiry {
     neighbor: Neighbor,
     addr: IpAddr,
     heard: Arc<Heard>,
+    patience: Patience,
 }
 
 struct Heard {
@@ -53,16 +55,21 @@ impl Inquiry {
         sources: Vec<IpAddr>,
         addr: IpAddr,
     ) -> Result<Inquiry, NeighborError> {
-        budget::give_way_to_takeover(ifindex).await;
+        let mut patience = Patience::new();
+        patience.give_way(ifindex).await;
 
         let heard = Arc::new(Heard { sources, answer: Notify::new(), foreign_probe: Notify::new() });
         let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
-        Ok(Inquiry { neighbor, addr, heard })
+        Ok(Inquiry { neighbor, addr, heard, patience })
     }
 
     /// Returns true if an answer arrives within `max_wait`. `may_be_starting`: a probe to all hosts first waits for a pause in
     /// those of others, which adds to that time.
-    pub(crate) async fn ask(self, max_wait: Duration, may_be_starting: bool) -> Result<bool, NeighborError> {
+    pub(crate) async fn ask(
+        mut self,
+        max_wait: Duration,
+        may_be_starting: bool,
+    ) -> Result<bool, NeighborError> {
         let result = self.ask_one_and_then_all(max_wait, may_be_starting).await;
         if matches!(result, Ok(false)) {
             known::note_silence(self.neighbor.ifindex, self.addr);
@@ -74,7 +81,7 @@ impl Inquiry {
 
     /// Only asks all hosts, and from all sources, if the first question has had no quick answer.
     async fn ask_one_and_then_all(
-        &self,
+        &mut self,
         max_wait: Duration,
         may_be_starting: bool,
     ) -> Result<bool, NeighborError> {
@@ -87,6 +94,7 @@ impl Inquiry {
                 return Ok(true);
             }
             left -= max_wait / 5;
+            self.patience.give_way(self.neighbor.ifindex).await;
         }
 
         if sources.is_empty() && may_be_starting {
