@@ -25,6 +25,7 @@ use crate::io::sys::local;
 use haclusterd_proto::Role;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::io::ErrorKind;
+use std::panic::resume_unwind;
 use std::time::Duration;
 
 const HEADER: [&str; 4] = ["CHECK", "RESULT", "TIME", "REASON"];
@@ -160,7 +161,7 @@ pub(in crate::cli) fn run(args: &Args, paths: &Paths) -> u8 {
         local::missing_interfaces(&config),
         local::missing_addresses(&config.node),
         Vec::from_iter(local::missing_web_address(&config)),
-        kernel_test.map(|test| test.join().unwrap_or_default()).unwrap_or_default(),
+        kernel_test.map(|test| test.join().unwrap_or_else(|panic| resume_unwind(panic))).unwrap_or_default(),
         programs::problems(&config),
     ]
     .concat();
