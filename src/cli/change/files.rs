@@ -192,8 +192,8 @@ fn trust(args: &Trust, paths: &Paths) -> Result<(), u8> {
     file::set_files(&paths.config, &files, reload).map_err(|why| fail(&why))??;
     prepare_certbot(Some(&files))?;
     print::text(&format!(
-        "{} (key {:.10}…) shares {shared} with {hosts}\nNext: do the same on the other hosts, then run `haclusterd files push` \
-         on the one with the right files\n",
+        "{} (key {:.10}…) shares {shared} with {hosts}\nNext: do the same on the other hosts, then run \
+         `haclusterd files push --overwrite` on the one with the right files\n",
         own.name, own.key
     ));
     Ok(())
