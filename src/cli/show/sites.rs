@@ -5,7 +5,7 @@ use crate::cli::output::table::{self, Cell, Tone};
 use crate::cli::{ANSWER_TIMEOUT, ask};
 use crate::io::sys::clock;
 use haclusterd_proto::Role;
-use haclusterd_proto::control::{Member, MemberState, Request, Response, Snapshot};
+use haclusterd_proto::control::{Health, Member, MemberState, Request, Response, Snapshot};
 use haclusterd_proto::sites::{MemberSites, SiteCell, SiteRow, SiteState, SiteTable};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -64,7 +64,7 @@ pub(in crate::cli) fn json(snapshot: &Snapshot, table: &SiteTable) -> String {
 /// `now`: seconds since 1970.
 fn render(snapshot: &Snapshot, table: &SiteTable, now: i64) -> String {
     let mut text = String::new();
-    for Member { name, state, sites, .. } in hosts(snapshot) {
+    for Member { name, state, sites, health, reason, .. } in hosts(snapshot) {
         let name = table::printable(name);
         match sites {
             None => {
@@ -80,6 +80,10 @@ fn render(snapshot: &Snapshot, table: &SiteTable, now: i64) -> String {
         }
         if sites.is_some() && *state == MemberState::Failed {
             text += &format!("{name} does not answer, so its last list is shown\n");
+        } else if sites.is_some() && *health == Health::Failed {
+            let line =
+                format!("{name} fails a check, so it may not serve its sites: {}", table::printable(reason));
+            text += &(table::paint(&line, Tone::Bad) + "\n");
         }
     }
     if table.sites.is_empty() {
@@ -109,6 +113,19 @@ fn cell(SiteCell { state, expires }: SiteCell, now: i64) -> Cell {
 mod tests {
     use super::*;
     use crate::cli::sample;
+
+    #[test]
+    fn host_with_a_failed_check_is_named_above_its_sites() {
+        let (mut snapshot, table) = sample::sites();
+        (snapshot.members[1].health, snapshot.members[1].reason) =
+            (Health::Failed, "nginx is not running".into());
+
+        let text = table::plain(&render(&snapshot, &table, sample::SITES_AT));
+        assert!(
+            text.starts_with("lb2 fails a check, so it may not serve its sites: nginx is not running\n"),
+            "{text}"
+        );
+    }
 
     #[test]
     fn documentation_shows_the_real_output() {
