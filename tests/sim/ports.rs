@@ -4,6 +4,7 @@ use super::clusters::one_vip;
 use super::sites::{PRIVATE, Site};
 use super::verdicts::status;
 use haclusterd_engine::health::Outcome;
+use haclusterd_engine::hooks::HookState;
 use haclusterd_engine::{Config, Input};
 use haclusterd_proto::Level;
 use haclusterd_proto::control::NodeCommand;
@@ -76,6 +77,25 @@ fn owner_that_loses_its_ports_loses_the_vip_but_not_for_one_second() {
             site.world.listen(0, ports);
             site.until_served_by(0, SECOND);
         }
+    }
+}
+
+/// A hook that has started a service on the owner must stop it.
+#[test]
+fn owner_that_loses_its_ports_tells_its_hooks() {
+    for (weight, does_script_fail, state) in
+        [(0, false, HookState::Backup), (2, true, HookState::Backup), (0, true, HookState::Fault)]
+    {
+        let mut site = site(Plan { weight, ..one_vip(1, 2) }, &[80], by_number);
+        site.world.other_hooks.clear();
+
+        site.world.listen(0, &[]);
+        if does_script_fail {
+            fail_script(&mut site, 0, &[]);
+        }
+        site.until_served_by(1, 3 * SECOND);
+        site.run(SECOND);
+        assert_eq!(site.world.other_hooks, [(0, state)], "weight {weight}");
     }
 }
 

@@ -97,7 +97,7 @@ impl Vip {
             kind: Kind::Vip,
             name: self.config.name.clone(),
             part: state,
-            priority: self.checks(view).priority().unwrap_or(self.checks(view).base()).0,
+            priority: self.checks(view).priority_by_checks().unwrap_or(self.checks(view).base()).0,
             old_owner,
             new_owner,
             epoch: self.held_term().unwrap_or_else(|| self.highest_term(view)).0,
@@ -113,7 +113,7 @@ impl Vip {
             return (addresses.is_held() && !self.has_router()).then_some(HookState::Owner);
         }
         // A check that a reload has added is no fault before it has run.
-        let awaits_check = self.checks(view).priority().is_none()
+        let awaits_check = self.checks(view).priority_by_checks().is_none()
             && view
                 .node
                 .health
@@ -135,7 +135,8 @@ impl Vip {
         }
     }
 
-    /// Why this node cannot own the VIP, as the reason of the state `fault`. `None`: it can.
+    /// Why this node cannot own the VIP, as the reason of the state `fault`. `None`: it can. Closed ports alone mean `backup`,
+    /// because a script that stops a service often only runs for that state.
     fn fault(&self, view: &View) -> Option<Ineligible> {
         if view.node.standby {
             return Some(Ineligible::Standby);
@@ -143,7 +144,7 @@ impl Vip {
         let checks = &view.node.health.checks;
         let unhealthy = || {
             self.checks(view)
-                .priority()
+                .priority_by_checks()
                 .is_none()
                 .then(|| Ineligible::Reported(checks.reason_of(self.config.tracks())))
         };

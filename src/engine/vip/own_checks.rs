@@ -37,6 +37,11 @@ impl<'a> OwnChecks<'a> {
         if self.has_no_port() {
             return None;
         }
+        self.priority_by_checks()
+    }
+
+    /// The same, whether or not the ports are open.
+    pub(crate) fn priority_by_checks(self) -> Option<Priority> {
         self.node.health.priority(self.base(), self.config.tracks(), self.trust)
     }
 
@@ -85,13 +90,12 @@ impl<'a> OwnChecks<'a> {
 
     /// Why this node is unhealthy, if it is.
     pub(crate) fn why_unhealthy(self) -> Ineligible {
-        let health = &self.node.health;
-        if self.has_no_port() && health.priority(self.base(), self.config.tracks(), self.trust).is_some() {
+        if self.has_no_port() && self.priority_by_checks().is_some() {
             return Ineligible::ClosedPorts(
                 self.node.listening.of(self.config.id).state().closed().collect(),
             );
         }
-        health.why_unhealthy(self.config.tracks())
+        self.node.health.why_unhealthy(self.config.tracks())
     }
 
     /// Whether the service stops gracefully, and so finishes its connections. So may one that has only closed its ports.
