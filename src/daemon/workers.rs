@@ -84,8 +84,14 @@ impl Workers {
         workers
     }
 
+    /// Reports the listeners on this configuration's ports too. Without them, the engine would take a new port for closed.
+    pub(crate) fn add_ports(&mut self, config: &Config) {
+        self.ports.extend(config.candidate_ports());
+        self.report_ports();
+    }
+
     pub(crate) fn reconfigure(&mut self, config: &Config) {
-        // The engine must know the listeners before a check passes, and before a new port counts.
+        // The engine must know the listeners before a check passes.
         self.ports = config.candidate_ports();
         self.report_ports();
 

@@ -102,6 +102,23 @@ fn doctor_names_other_ports_and_its_command_makes_them_count() {
 }
 
 #[test]
+fn change_of_the_ports_finds_none_closed() {
+    in_parallel(|| {
+        let servers = RefCell::new(Vec::new());
+        let lab = Lab::form_with(&["member"; 2], VIP, |node| {
+            haproxy::check_only(node);
+            servers.borrow_mut().push(haproxy::start(node.host, &[80, 3306, 8443]));
+        });
+        lab.until_ok(1..=2);
+
+        for ports in ["80,3306", "8443", "3306", "80,8443"] {
+            let output = lab.nodes[0].run(&["vip", "set", "10.0.0.100", "--ports", ports]);
+            assert!(output.status.success() && !said(&output).contains("listen"), "{}", said(&output));
+        }
+    });
+}
+
+#[test]
 fn node_that_starts_without_its_service_still_knows_the_ports() {
     in_parallel(|| {
         let (mut lab, servers) = pair(443);

@@ -231,6 +231,7 @@ impl ActiveConfig {
         if old != new {
             tokio::task::spawn_blocking(move || setup::change(&old, &new));
         }
+        self.workers.add_ports(&config);
         self.node.core.send(ToCore::Reload(Box::new(config.clone())));
         self.workers.reconfigure(&config);
         self.files.configure(&config);
