@@ -94,7 +94,12 @@ impl Inquiry {
                 return Ok(true);
             }
             left -= max_wait / 5;
-            self.patience.give_way(self.neighbor.ifindex).await;
+
+            tokio::select! {
+                biased;
+                () = self.heard.answer.notified() => return Ok(true),
+                () = self.patience.give_way(self.neighbor.ifindex) => {}
+            }
         }
 
         if sources.is_empty() && may_be_starting {
