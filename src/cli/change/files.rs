@@ -193,7 +193,7 @@ fn trust(args: &Trust, paths: &Paths) -> Result<(), u8> {
     prepare_certbot(Some(&files))?;
     print::text(&format!(
         "{} (key {:.10}…) shares {shared} with {hosts}\nNext: do the same on the other hosts, then run \
-         `haclusterd files push --overwrite` on the one with the right files\n",
+         `haclusterd files push` on the one with the right files; the first push to a host needs --overwrite\n",
         own.name, own.key
     ));
     Ok(())
