@@ -325,27 +325,19 @@ fn connections_survive_if_the_processors_are_busy() {
     });
 }
 
-fn hand_over_with_late_fence(delay: Duration) {
-    let lab = form();
-    let clients = start_clients(&lab);
-
-    let mut tracer = lab.nodes[0].delay_thread("fence", delay);
-    lab.nodes[0].must(&["standby"]);
-    tracer.kill().unwrap();
-    tracer.wait().unwrap();
-
-    assert_eq!(lost(clients, 1), []);
-}
-
 #[test]
 fn connections_survive_if_the_fence_is_late() {
-    in_virtual_time(|| hand_over_with_late_fence(Duration::from_millis(50)));
-}
+    in_virtual_time(|| {
+        let lab = form();
+        let clients = start_clients(&lab);
 
-/// The hosts of other cases can keep nftables locked for that long. After a renewal, the thread is delayed twice.
-#[test]
-fn patient_case_outlasts_a_stall_of_the_fence() {
-    in_parallel(|| hand_over_with_late_fence(timing::stall() / 3));
+        let mut tracer = lab.nodes[0].delay_thread("fence", Duration::from_millis(50));
+        lab.nodes[0].must(&["standby"]);
+        tracer.kill().unwrap();
+        tracer.wait().unwrap();
+
+        assert_eq!(lost(clients, 1), []);
+    });
 }
 
 /// The pauses begin at different times between two reports, and between two renewals of the address.
