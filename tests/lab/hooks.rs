@@ -198,7 +198,13 @@ fn failed_hook_is_repeated_even_if_the_daemon_is_killed_while_it_runs() {
         );
         write_script(&hook, &body);
         let more = format!("[[hook]]\nname = 'cloud'\ncommand = ['{}']\n", hook.display());
-        let mut lab = Lab::form_with(&["member"], "10.0.0.100/24", |node| node.extra_config = more.clone());
+        let mut lab = Lab::form_with(&["member"], "10.0.0.100/24", |node| {
+            node.extra_config = more.clone();
+            // The only voter renews nothing after a restart (V0), so both restarts must fit into one lease.
+            node.only_files = true;
+            node.config_changes
+                .push((timing::LONG_TIMERS, "advert_interval = '500ms'\nlease = '20s'".into()));
+        });
         let runs = || fs::read_to_string(&out).unwrap_or_default().lines().count();
         lab.until("the hook has failed twice", |lab| {
             let status = lab.nodes[0].ask("status").unwrap_or_default();
