@@ -159,9 +159,10 @@ fn settings_can_only_be_replaced_if_based_on_the_current_version() {
             known(lab, 3) == (vec!["10.0.0.100".into()], 2)
         });
 
-        // lb2 cannot apply settings that contradict its own configuration, and keeps the old ones.
+        // lb2 cannot apply settings that contradict its own configuration, and keeps the old ones. Its virtual router must stay
+        // a backup, because `vip add` refuses an address that answers.
         let odd = format!(
-            "{}\n[[vrrp]]\nvrid = 7\naddresses = ['10.0.0.102/24', '10.0.0.103/24']\n",
+            "{}\n[[vrrp]]\nvrid = 7\nadvert_interval = '40s'\naddresses = ['10.0.0.102/24', '10.0.0.103/24']\n",
             lab.nodes[1].config()
         );
         lab.nodes[1].set_config(&odd);
