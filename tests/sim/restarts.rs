@@ -38,6 +38,18 @@ fn survivor_of_two_owns_the_vip_after_a_restart() {
     }
 }
 
+/// A longer lease would only make this gap longer.
+#[test]
+fn only_voter_pauses_its_vip_after_a_restart_and_says_why() {
+    let mut world = running(one_vip(1, 1), 1);
+    world.restart(0, 60 * MS);
+    let seen = watch(&mut world, 2 * SECOND);
+
+    let log = world.log.join("\n");
+    assert!((1..500 * MS).contains(&seen.gap), "{}: {log}", seen.gap);
+    assert!(log.contains("because it is the only voter") && !log.contains("longer lease"), "{log}");
+}
+
 /// Hooks pass the term to storage or cloud systems, which refuse smaller terms.
 #[test]
 fn terms_rise_after_all_nodes_lose_power() {

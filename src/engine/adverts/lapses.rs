@@ -5,6 +5,7 @@ use crate::text::event::{Lapse, Notice};
 use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::Answer;
+use haclusterd_proto::control::Mode;
 use std::time::Duration;
 
 impl Engine {
@@ -28,7 +29,10 @@ impl Engine {
         }
         if election.lease.in_contact(now) {
             let outage = now.since(lapsed_at) + election.timers.lease;
-            let cause = if now.since(self.node.started) < outage {
+            let has_restarted = now.since(self.node.started) < outage;
+            let cause = if has_restarted && election.voters.mode() == Mode::Single && from == self.me() {
+                Lapse::OnlyVoterRestarted
+            } else if has_restarted {
                 Lapse::SlowRestart
             } else if election.peers.get(from).is_some_and(|voter| voter.known_for(now) < outage) {
                 Lapse::VotersDown

@@ -121,6 +121,8 @@ pub(crate) enum Lapse {
     VoterPaused(String, u128),
     #[error("its restart took too long; with many VIPs, use a longer lease")]
     SlowRestart,
+    #[error("it is the only voter, and a voter grants nothing for one lease after a restart")]
+    OnlyVoterRestarted,
     #[error("too many voters were down")]
     VotersDown,
     #[error("the network lost or delayed packets")]
