@@ -287,6 +287,10 @@ fn connections_survive_on_an_older_kernel_whatever_its_firewall_lets_out() {
         lab.net.nft(3, &format!("table inet firewall {{ chain output {{ {chain}; }}; }}"));
         for (from, to, family) in [(1, 2, "ip6"), (2, 3, "netdev")] {
             switch_over(&mut lab, &format!("move to lb{to} with a table {family}"), from, |lab| {
+                // The table only exists while there are old connections, and those of the other clients end by the clock.
+                let web = SocketAddr::new(lab.vip[0], 80);
+                let _socket =
+                    lab.net.inside(CLIENT, move || WebSocket::connect(web)).join().unwrap().unwrap();
                 lab.nodes[0].must(&["move", "10.0.0.100", &format!("lb{to}")]);
                 let table = format!("table {family} haclusterd-forward");
                 lab.until(&table, |lab| lab.net.nft(to, "list tables").contains(&table));
