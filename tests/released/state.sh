@@ -6,6 +6,8 @@
 #   pair/        two voters
 #   single/      one voter
 #   keepalived/  a node that runs a keepalived.conf
+#   files/       two voters with nginx that share /mnt. lb1 has pushed it three times, and `a.site` answers v1, v2 and v3.
+#                Each host's /mnt is in `mnt.tar`, because git keeps neither modes nor the name `.git`.
 #
 # Each cluster also has `status.json` of its first node, and `time` with the seconds since 1970 at its end.
 set -euo pipefail
@@ -25,8 +27,10 @@ for n in 1 2 3 4 5; do plug "lb$n" "10.0.0.1$n"; done
 # at N ARGUMENT…: runs the binary on host N of $cluster.
 at() {
     local dir=$out/$cluster/lb$1
-    mkdir -p "$dir"
-    ip netns exec "lb$1" env HACLUSTERD_CONFIG="$dir/haclusterd.toml" HACLUSTERD_STATE_DIR="$dir/state" \
+    mkdir -p "$dir" "/run/lb$1/shared"
+    # shellcheck disable=SC2016 # the inner shell expands these
+    ip netns exec "lb$1" sh -c 'mount --bind "$0" /mnt && exec "$@"' "/run/lb$1/shared" \
+        env HACLUSTERD_CONFIG="$dir/haclusterd.toml" HACLUSTERD_STATE_DIR="$dir/state" \
         HACLUSTERD_SOCKET="/run/lb$1.sock" "$binary" "${@:2}"
 }
 wait_for() {
@@ -39,9 +43,10 @@ is_stopped() { [ -z "$(ip netns pids "lb$1")" ]; }
 stop() { ip netns pids "lb$1" | xargs -r kill "-${2:-TERM}"; wait_for is_stopped "$1"; }
 shows() { { at "$1" status -o json || true; } | tr -d ' \n' | grep "$2"; }
 
+# create CLUSTER [OPTION…]
 create() {
     cluster=$1
-    at 1 init --name lb1 --listen 10.0.0.11 --interface eth0 --priority 150 --vip 10.0.0.100/24 >/dev/null
+    at 1 init --name lb1 --listen 10.0.0.11 --interface eth0 --priority 150 --vip 10.0.0.100/24 "${@:2}" >/dev/null
     printf '\n[[hook]]\nname = "note"\ncommand = ["/bin/true"]\n' >>"$out/$cluster/lb1/haclusterd.toml"
     start 1
     wait_for at 1 status
@@ -103,5 +108,31 @@ vrrp_instance web {
 CONF
 unshare --uts bash -c "hostname lb1; $(declare -p out cluster binary; declare -f at); at 1 run --keepalived-conf $out/keepalived/lb1/keepalived.conf" \
     >>/run/lb1.log 2>&1 &
+wait_for at 1 status
+finish
+
+# write_site N VERSION
+write_site() { echo "server { listen 80; server_name a.test; return 200 v$2; }" >"/run/lb$1/shared/a.site"; }
+
+for n in 1 2; do
+    write_site $n 1
+    echo 'user root; pid nginx.pid; error_log error.log; events {} http { access_log off; include shared/*.site; }' \
+        >/run/lb$n/nginx.conf
+    ip netns exec lb$n nginx -p /run/lb$n -c /run/lb$n/nginx.conf
+done
+mkdir /run/lb1/shared/{private,.git}
+(umask 077 && echo secret >/run/lb1/shared/private/key)
+echo index >/run/lb1/shared/.git/index
+ln -s a.site /run/lb1/shared/link
+
+create files --nginx
+join 2 member 2
+for n in 1 2; do at $n files trust lb1 lb2 --path /mnt --yes >/dev/null; done
+for version in 1 2 3; do
+    wait_for at 1 status
+    write_site 1 $version
+    at 1 files push >/dev/null
+done
+for n in 1 2; do tar --create --file "$out/files/lb$n/mnt.tar" --directory /run/lb$n/shared .; done
 wait_for at 1 status
 finish
