@@ -210,12 +210,13 @@ impl Installation {
 
     async fn test_and_load(&mut self, sites: Option<&BTreeSet<String>>) -> Result<String, Failure> {
         let tested = self.nginx.test().await?;
-        let visits = Visits::before_reload(&tested.info, sites).await;
+        let visits = Visits::before(&tested.info, sites, &BTreeSet::new()).await;
+        let info = tested.info.clone();
         if !self.nginx.reload(self.loaded.insert(tested)).await? {
             return Ok("tested; nginx does not run".into());
         }
 
-        Ok(match visits.after_reload().await.map_err(Failure::Site)? {
+        Ok(match visits.after(&info).await.map_err(Failure::Site)? {
             0 => "tested, reloaded".into(),
             1 => "tested, reloaded, 1 site answers as before".into(),
             count => format!("tested, reloaded, {count} sites answer as before"),

@@ -2,7 +2,7 @@
 
 use super::SharedFiles;
 use super::install::{self, Failure, Installation};
-use crate::io::checks::nginx::labels;
+use crate::io::checks::nginx::sites_of;
 use crate::io::files::channel::{self, Channel, Message};
 use crate::io::files::store::Purpose;
 use crate::io::files::tree::Contents;
@@ -48,7 +48,7 @@ async fn converse(files: &SharedFiles, channel: &mut Channel, pusher: Pusher<'_>
     let nginx = files.nginx();
     nginx.find().await?;
     let is_new = versions.is_empty();
-    let own_sites = nginx.test().await.map(|tested| labels(&tested.info));
+    let own_sites = nginx.test().await.map(|tested| sites_of(&tested.info).into_keys().collect::<std::collections::BTreeSet<_>>());
 
     let (trees, overwrite) = match channel.ask(&Message::Ready { versions, sites: own_sites.clone() }).await?
     {

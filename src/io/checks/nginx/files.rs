@@ -3,6 +3,7 @@
 use super::conf::{self, Outline};
 use super::{READ_TIMEOUT, Shared};
 use crate::io::locked;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -53,18 +54,36 @@ impl Stamp {
     fn of<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Stamp {
         let mut stamp = Stamp { changed_at: SystemTime::UNIX_EPOCH, missing: 0 };
         for path in paths {
-            match path.metadata() {
-                // Unlike the time of the last write, no copy preserves this one.
-                Ok(file) => {
-                    let time =
-                        Duration::new(file.ctime().unsigned_abs(), file.ctime_nsec().try_into().unwrap_or(0));
-                    stamp.changed_at = stamp.changed_at.max(SystemTime::UNIX_EPOCH + time);
+            let Ok(entry) = path.symlink_metadata() else {
+                stamp.missing += 1;
+                continue;
+            };
+            stamp.note(&entry);
+
+            // A new link can lead to an old file, such as an earlier certificate.
+            if entry.is_symlink() {
+                match path.metadata() {
+                    Ok(target) => stamp.note(&target),
+                    Err(_) => stamp.missing += 1,
                 }
-                Err(_) => stamp.missing += 1,
             }
         }
         stamp
     }
+
+    fn note(&mut self, file: &Metadata) {
+        // Unlike the time of the last write, no copy preserves this one.
+        let time = Duration::new(file.ctime().unsigned_abs(), file.ctime_nsec().try_into().unwrap_or(0));
+        self.changed_at = self.changed_at.max(SystemTime::UNIX_EPOCH + time);
+    }
+}
+
+/// When a file, a certificate or an included directory was last changed. `None`: a file or a certificate is missing. This can block.
+pub(crate) fn last_change(outline: &Outline) -> Option<SystemTime> {
+    let needed = Stamp::of(outline.files.iter().chain(&outline.certificates));
+    // The directory of a pattern need not exist.
+    let others = Stamp::of(&outline.other_paths);
+    (needed.missing == 0).then(|| needed.changed_at.max(others.changed_at))
 }
 
 /// Tests the files whenever they have changed, until it is dropped. `command` starts nginx.
@@ -87,5 +106,29 @@ pub(super) async fn watch(command: Vec<String>, mut files: Files, shared: Arc<Sh
                 (files.outline, files.log_dirs) = (info.outline, info.log_dirs);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    #[test]
+    fn last_change_counts_a_new_link_and_needs_all_files_but_no_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, link, absent] = ["file", "link", "absent"].map(|name| dir.path().join(name));
+        let outline = Outline { files: vec![link.clone()], other_paths: vec![absent], ..Outline::default() };
+        fs::write(&file, "").unwrap();
+        assert_eq!(last_change(&outline), None);
+
+        let written_at = Stamp::of([&file]).changed_at;
+        // The kernel's clock for files advances in steps of up to 10 ms.
+        std::thread::sleep(Duration::from_millis(20));
+        std::os::unix::fs::symlink(&file, &link).unwrap();
+        assert!(last_change(&outline) > Some(written_at));
+
+        fs::remove_file(file).unwrap();
+        assert_eq!(last_change(&outline), None);
     }
 }

@@ -59,6 +59,11 @@ impl Certificate {
         Certificate::parse(&CertificateDer::from_pem_reader(file.take(MAX_FILE)).ok()?)
     }
 
+    /// In seconds since 1970.
+    pub(super) fn ends(&self) -> i64 {
+        self.validity.to
+    }
+
     /// What it means for the site of this name.
     pub(super) fn for_name(&self, site: &str) -> Tls {
         let Validity { from, to } = self.validity;

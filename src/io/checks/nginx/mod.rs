@@ -11,10 +11,12 @@
 //! * `logs`: checks the log disk.
 //! * `survey`, `handshakes`: list its sites and certificates, which the nodes compare. `files`: tests edits of its files.
 //! * `reload`, `visits`: load and test the files that another host has pushed.
+//! * `errors`: keeps what nginx quotes from its files on this host.
 
 mod answers;
 mod closing;
 pub(crate) mod conf;
+mod errors;
 mod files;
 mod handshakes;
 mod inspector;
@@ -30,10 +32,12 @@ mod running;
 mod survey;
 mod visits;
 
+pub(crate) use errors::{place_of, public, public_output};
+pub(crate) use files::last_change;
 pub(super) use inspector::error_in_files;
 pub(crate) use reload::{Reloader, Tested};
 pub(crate) use survey::{Found, Progress, SiteFacts};
-pub(crate) use visits::{Visits, labels};
+pub(crate) use visits::{Visits, sites_of, status_codes};
 
 use super::http::Client;
 use super::worker::BlockingWorker;

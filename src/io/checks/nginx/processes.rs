@@ -7,6 +7,7 @@ use crate::io::sys::sockets::Listener;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 /// Maximum number of children that are watched, the newest ones. Old workers can be many after reloads.
 const MAX_WORKERS: usize = 256;
@@ -130,18 +131,23 @@ pub(super) fn ticks() -> u64 {
     (now.tv_sec * 100 + now.tv_nsec / 10_000_000).unsigned_abs()
 }
 
+/// Converts [`Stat::started`] to a time that is up to 20 ms too early, and never too late.
+pub(super) fn start_time(started: u64) -> Option<SystemTime> {
+    let now = SystemTime::now();
+    now.checked_sub(Duration::from_millis((ticks() + 1).saturating_sub(started) * 10))
+}
+
 /// Returns the children that must accept connections: the newest workers. A worker that hangs does not notice a
 /// reload, so only its age shows that it was replaced.
 pub(super) fn current_workers(children: &[u32]) -> Vec<u32> {
-    let mut workers = Vec::new();
-    for pid in children {
-        let Some(stat) = stat(*pid).filter(|stat| stat.state != State::Exited) else { continue };
-        let title = title(*pid);
-        if !OTHER_TITLES.iter().any(|other| title.contains(other)) {
-            workers.push((*pid, stat.started));
-        }
-    }
-    last_set(workers)
+    last_set(children.iter().filter_map(|pid| Some((*pid, accepting(*pid)?.started))).collect())
+}
+
+/// Like [`stat`], but `None` unless this child of the master is a worker that still accepts connections.
+pub(super) fn accepting(child: u32) -> Option<Stat> {
+    let stat = stat(child).filter(|stat| stat.state != State::Exited)?;
+    let title = title(child);
+    (!OTHER_TITLES.iter().any(|other| title.contains(other))).then_some(stat)
 }
 
 /// Returns the last whole set among these workers with their start times. A smaller number of new workers has only
@@ -217,6 +223,16 @@ mod tests {
     fn reload_replaces_all_workers_and_a_crash_only_one() {
         assert_eq!(last_set(vec![(1, 100), (2, 100), (3, 900), (4, 901)]), [4, 3]);
         assert_eq!(last_set(vec![(1, 100), (2, 100), (3, 100), (4, 900)]), [4, 1, 2, 3]);
+    }
+
+    #[test]
+    fn start_time_is_rounded_down() {
+        let before = SystemTime::now();
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let after = SystemTime::now();
+        let time = start_time(stat(child.id()).unwrap().started).unwrap();
+        child.kill().and_then(|()| child.wait()).unwrap();
+        assert!(before - Duration::from_secs(5) < time && time <= after);
     }
 
     #[test]

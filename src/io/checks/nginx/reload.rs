@@ -3,14 +3,14 @@
 use super::conf::{self, NginxInfo};
 use super::inspector::RELOADED;
 use super::running::{self, Finder, Place};
-use super::{READ_TIMEOUT, processes};
+use super::{READ_TIMEOUT, errors, processes};
 use crate::config::{Config, Kind, Vip};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -80,7 +80,17 @@ impl Reloader {
         Ok(Tested { info: conf::find(&command, READ_TIMEOUT).await?, took: began.elapsed() })
     }
 
-    /// Makes nginx load its files. Returns false if it does not run.
+    /// When the oldest worker that still accepts connections has started, rounded down. `None`: nginx does not run.
+    pub(crate) async fn loaded_at(&self) -> Option<SystemTime> {
+        let master = self.find().await.ok()?.0?;
+        let oldest = move || {
+            let workers = processes::children(master).into_iter().filter_map(processes::accepting);
+            processes::start_time(workers.map(|worker| worker.started).min()?)
+        };
+        spawn_blocking(oldest).await.ok()?
+    }
+
+    /// Makes nginx load its files, and waits until its old workers accept no more connections. Returns false if it does not run.
     ///
     /// A reload only counts once there are new workers: nginx can refuse files that pass its test, such as a changed
     /// `limit_req_zone`, and only says so in its log.
@@ -93,18 +103,37 @@ impl Reloader {
 
         let limit = RELOAD_TIMEOUT + 3 * tested.took;
         let end = Instant::now() + limit;
-        while Instant::now() < end {
+        loop {
             sleep(POLL_INTERVAL).await;
-            let looked = spawn_blocking(move || (reload.is_done(), reload)).await;
-            let (is_done, same) = looked.map_err(|error| error.to_string())?;
-            if is_done? {
-                RELOADED.notify_waiters();
-                return Ok(true);
-            }
+            let looked = spawn_blocking(move || (reload.phase(), reload)).await;
+            let (phase, same) = looked.map_err(|error| error.to_string())?;
             reload = same;
+
+            let is_late = Instant::now() >= end;
+            match phase? {
+                Phase::Done => break,
+                // An old worker that has not reacted for so long hangs, and accepts nothing either.
+                Phase::BothAccept if is_late => break,
+                Phase::Loading if is_late => {
+                    let seconds = limit.as_secs();
+                    return Err(format!(
+                        "nginx has started no new workers within {seconds} s: see its error log"
+                    ));
+                }
+                Phase::Loading | Phase::BothAccept => {}
+            }
         }
-        Err(format!("nginx has started no new workers within {} s: see its error log", limit.as_secs()))
+        RELOADED.notify_waiters();
+        Ok(true)
     }
+}
+
+enum Phase {
+    /// There is no new worker yet.
+    Loading,
+    /// The master tells the old workers to stop 100 ms after it has started the new ones.
+    BothAccept,
+    Done,
 }
 
 /// A reload that is under way. Its methods can block.
@@ -128,9 +157,11 @@ impl Reload {
         Ok(Reload { master, old_workers, logs })
     }
 
-    fn is_done(&mut self) -> Result<bool, String> {
-        if processes::children(self.master).iter().any(|pid| !self.old_workers.contains(pid)) {
-            return Ok(true);
+    fn phase(&mut self) -> Result<Phase, String> {
+        let (old, new): (Vec<u32>, Vec<u32>) =
+            processes::children(self.master).into_iter().partition(|pid| self.old_workers.contains(pid));
+        if !new.is_empty() && old.into_iter().all(|pid| processes::accepting(pid).is_none()) {
+            return Ok(Phase::Done);
         }
 
         for log in &mut self.logs {
@@ -140,12 +171,67 @@ impl Reload {
                 String::from_utf8_lossy(&bytes).split_once(&format!("[emerg] {}#", self.master))
             {
                 let line = rest.lines().next().unwrap_or_default();
-                return Err(format!(
-                    "nginx has refused the reload: {}",
-                    line.split_once(": ").map_or(line, |it| it.1)
-                ));
+                return Err(errors::refused_reload(line.split_once(": ").map_or(line, |it| it.1)));
             }
         }
-        Ok(false)
+        Ok(if new.is_empty() { Phase::Loading } else { Phase::BothAccept })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::process::{Child, Command};
+
+    /// Stops nginx with its workers, also if the test fails.
+    struct Running(Child);
+
+    impl Drop for Running {
+        fn drop(&mut self) {
+            let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+            let _ = self.0.wait();
+        }
+    }
+
+    #[tokio::test]
+    async fn reload_ends_when_only_new_workers_accept() {
+        // nginx creates its temporary directories in /var/lib.
+        if crate::test_support::lacks_root() {
+            return;
+        }
+        if !std::path::Path::new("/usr/sbin/nginx").exists() {
+            return crate::test_support::not_run("nginx is not installed");
+        }
+
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_str().unwrap();
+        let file = format!("{root}/nginx.conf");
+        fs::write(&file, "daemon off; pid n.pid; error_log error.log; worker_processes 2; events {}")
+            .unwrap();
+        let command = ["/usr/sbin/nginx", "-p", root, "-c", &file].map(String::from);
+        let reloader = Reloader {
+            command: Some(command.to_vec()),
+            pid_file: Some(dir.path().join("n.pid")),
+            vips: Vec::new(),
+        };
+        assert_eq!(reloader.loaded_at().await, None);
+
+        let nginx = Running(Command::new(&command[0]).args(&command[1..]).spawn().unwrap());
+        let end = Instant::now() + RELOAD_TIMEOUT;
+        while processes::children(nginx.0.id()).len() < 2 {
+            assert!(Instant::now() < end);
+            sleep(POLL_INTERVAL).await;
+        }
+        let old_workers = processes::children(nginx.0.id());
+        let tested = reloader.test().await.unwrap();
+        let before = SystemTime::now();
+        assert!(reloader.loaded_at().await.unwrap() <= before);
+
+        // More than `loaded_at` rounds down.
+        sleep(Duration::from_millis(50)).await;
+        assert_eq!(reloader.reload(&tested).await, Ok(true));
+        assert!(old_workers.into_iter().all(|pid| processes::accepting(pid).is_none()));
+        assert!(reloader.loaded_at().await.unwrap() > before);
     }
 }

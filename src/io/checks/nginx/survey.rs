@@ -23,7 +23,7 @@ const INTERVAL: Duration = Duration::from_secs(3600);
 /// A site that may recover without a reload is asked again after the first time, which doubles up to the second.
 const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
 /// After a reload, the old workers still accept connections for 100 ms, with the old certificates.
-pub(super) const RELOAD_TIME: Duration = Duration::from_secs(1);
+const RELOAD_TIME: Duration = Duration::from_secs(1);
 
 /// What is known about the sites of one nginx.
 #[derive(Debug, Clone, Default)]
@@ -31,7 +31,7 @@ pub(crate) struct SiteFacts {
     pub progress: Progress,
     /// The result of the last survey that has ended.
     pub found: Option<Arc<Found>>,
-    /// Why nginx's files have failed their last test.
+    /// Why nginx's files have failed their last test. It can quote secrets: see [`public`](super::public).
     pub error: Option<String>,
 }
 
@@ -51,6 +51,8 @@ pub(crate) enum Progress {
 pub(crate) struct Found {
     pub sites: Sites,
     pub digest: u64,
+    /// The files that nginx has loaded, except those that belong to the host, each with a hash of its text.
+    pub files: Vec<(PathBuf, u64)>,
     /// Changes whenever nginx loads its files.
     pub workers: u64,
 }
@@ -132,7 +134,16 @@ impl Loaded {
         // The files may have a port that nginx has not loaded, or name an address by a host name.
         let mut sites = outline.sites.clone();
         sites.retain(|site| inodes.is_empty() || ports.contains(&site.address.port()));
-        sites.extend(listeners.iter().map(|it| Site { name: String::new(), address: it.address, tls: None }));
+
+        // The site without a name is only local if all blocks at its address are.
+        let local_sockets: HashSet<SocketAddr> = sites
+            .iter()
+            .filter(|site| site.is_local && site.name.is_empty())
+            .map(|site| site.address)
+            .collect();
+        let sockets = listeners.iter().map(|listener| listener.address);
+        sites.extend(sockets.filter(|socket| !local_sockets.contains(socket)).map(Site::of_socket));
+        sites.retain(|site| !site.is_local);
         sites.retain(|Site { name, address, .. }| {
             !host_sites.iter().any(|it| it.matches(name) || it.matches(&sites::label(name, address.port())))
         });
@@ -204,6 +215,7 @@ async fn run(
     shared: Arc<Shared>,
 ) {
     let digest = outline.digest;
+    let files = outline.compared_files();
     let loaded = spawn_blocking(move || Loaded::read(master, &workers, &outline, &host_sites)).await;
     let Some(loaded) = loaded.ok().filter(|loaded| loaded.sites.len() <= MAX_SITES / 2) else {
         tracing::warn!("nginx has more than {} sites, so the hosts' sites are not compared", MAX_SITES / 2);
@@ -223,7 +235,7 @@ async fn run(
             let before = locked(&shared.sites).found.clone();
             let (sites, again) =
                 loaded.ask(&asked, before.as_ref().map_or(&Sites::new(), |it| &it.sites)).await;
-            let found = Arc::new(Found { sites, digest, workers: loaded.workers });
+            let found = Arc::new(Found { sites, digest, files: files.clone(), workers: loaded.workers });
             {
                 let mut facts = locked(&shared.sites);
                 facts.progress = Progress::Ended;

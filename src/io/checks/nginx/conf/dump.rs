@@ -22,6 +22,13 @@ pub(super) struct File<'a> {
     pub(super) text: &'a str,
 }
 
+impl File<'_> {
+    /// Hosts compare it, so it must stay the same in later releases.
+    pub(super) fn digest(&self) -> u64 {
+        SipHasher13::new().hash(self.text.as_bytes())
+    }
+}
+
 /// The files of a configuration.
 #[derive(Debug)]
 pub(super) struct Dump<'a> {
@@ -65,13 +72,18 @@ impl<'a> Dump<'a> {
     pub(super) fn digest(&self) -> u64 {
         let mut hasher = SipHasher13::new();
         for File { name, text } in &self.files {
-            let relative = Path::new(name).strip_prefix(self.directory());
-            if !relative.is_ok_and(|path| HOST_DIRECTORIES.iter().any(|dir| path.starts_with(dir))) {
+            if !self.is_host_file(name) {
                 hasher.write(text.as_bytes());
                 hasher.write(&[0]);
             }
         }
         hasher.finish()
+    }
+
+    /// Whether a file is in one of [`HOST_DIRECTORIES`].
+    pub(super) fn is_host_file(&self, name: &str) -> bool {
+        let relative = Path::new(name).strip_prefix(self.directory());
+        relative.is_ok_and(|path| HOST_DIRECTORIES.iter().any(|dir| path.starts_with(dir)))
     }
 
     fn end_last(&mut self, text: &'a str) {

@@ -27,7 +27,7 @@ use built::BuildDefaults;
 use dump::Dump;
 use given::CommandLine;
 use logs::Logs;
-use servers::Server;
+use servers::{Inherited, Server};
 use std::collections::HashSet;
 use std::hash::Hash;
 use std::net::SocketAddr;
@@ -65,8 +65,23 @@ pub(crate) struct Outline {
     /// Of all files, except those that belong to the host.
     pub digest: u64,
     pub files: Vec<PathBuf>,
+    /// A hash of each file's text, in the order of `files`.
+    pub digests: Vec<u64>,
+    /// Those of `files` that belong to the host: they are in `local/` or `modules-enabled/`, beside the main file.
+    pub host_files: Vec<PathBuf>,
+    /// The files of certificates and keys, except those with variables in their path.
+    pub certificates: Vec<PathBuf>,
     /// The certificates and keys, and the directories in which a new file could be included.
     pub other_paths: Vec<PathBuf>,
+}
+
+impl Outline {
+    /// The files that do not belong to the host, with their digests.
+    pub(super) fn compared_files(&self) -> Vec<(PathBuf, u64)> {
+        let host_files: HashSet<&PathBuf> = self.host_files.iter().collect();
+        let all = self.files.iter().cloned().zip(self.digests.iter().copied());
+        all.filter(|(file, _)| !host_files.contains(file)).collect()
+    }
 }
 
 /// A file that nginx logs to.
@@ -96,7 +111,7 @@ pub(crate) fn read(command: &[String], version: &str, dump: &str) -> Result<Ngin
     let defaults = BuildDefaults::read(version, &command_line)?;
     let dump = Dump::read(dump)?;
     let mut collected = Collected::default();
-    walk(&dump, &command_line.directives, |path, words| collected.take(path, words))?;
+    walk(&dump, &command_line.directives, |file, path, words| collected.take(&dump, file, path, words))?;
     Ok(collected.finish(&defaults, &dump))
 }
 
@@ -107,23 +122,24 @@ struct Collected {
     worker_connections: Option<u32>,
     logs: Logs,
     servers: Vec<Server>,
-    /// The first `ssl_certificate` of the `http` block.
-    certificate: Option<String>,
-    /// See [`Outline::other_paths`]. They can be relative.
-    other_paths: Vec<PathBuf>,
+    http: Inherited,
+    /// The files of certificates and keys. They can be relative.
+    certificates: Vec<PathBuf>,
+    /// The directories of the patterns in `include` directives. They can be relative.
+    included_dirs: Vec<PathBuf>,
 }
 
 impl Collected {
-    /// Takes a directive. `path`: names of the blocks that contain it, from the outermost one. `words`: its name and arguments.
-    fn take(&mut self, path: &[&str], words: &[&str]) {
+    /// Takes a directive of `file`. `path`: names of the blocks that contain it, from the outermost one. `words`: its name and arguments.
+    fn take(&mut self, dump: &Dump, file: &str, path: &[&str], words: &[&str]) {
         self.logs.take(path, words);
         match words {
             ["ssl_certificate" | "ssl_certificate_key", file] if !file.contains(['$', ':']) => {
-                self.other_paths.push(file.into())
+                self.certificates.push(file.into())
             }
             ["include", pattern] => {
                 let fixed = pattern.split_once(['*', '?', '[']).map(|(fixed, _)| fixed);
-                self.other_paths
+                self.included_dirs
                     .extend(fixed.map(|it| it.rsplit_once('/').map_or("", |(dir, _)| dir).into()));
             }
             _ => {}
@@ -132,13 +148,18 @@ impl Collected {
         match (path, words) {
             ([], ["pid", file]) => self.pid = Some((*file).into()),
             (["events"], ["worker_connections", count]) => self.worker_connections = count.parse().ok(),
-            (["http"], ["ssl_certificate", file]) if self.certificate.is_none() => {
-                self.certificate = Some((*file).into())
+            ([block], ["server"]) => {
+                self.servers.push(Server::new(block, file.as_ref(), dump.is_host_file(file)))
             }
-            ([block], ["server"]) => self.servers.push(Server::new(block)),
+            (["http"], words) => self.http.take(words),
             ([_, "server"], words) => {
                 if let Some(server) = self.servers.last_mut() {
                     server.take(words);
+                }
+            }
+            (["http", "server", ..], words) => {
+                if let Some(server) = self.servers.last_mut() {
+                    server.rate_limit.take(words);
                 }
             }
             _ => {}
@@ -147,11 +168,16 @@ impl Collected {
 
     fn finish(self, defaults: &BuildDefaults, dump: &Dump) -> NginxInfo {
         let dir = dump.directory();
+        let names = dump.files.iter().map(|file| file.name);
+        let other_paths = self.certificates.iter().chain(&self.included_dirs);
         let outline = Outline {
-            sites: servers::sites(&self.servers, self.certificate.as_deref(), dir),
+            sites: servers::sites(&self.servers, &self.http, dir),
             digest: dump.digest(),
-            files: dump.files.iter().map(|file| file.name.into()).collect(),
-            other_paths: unique(self.other_paths.iter().map(|path| dir.join(path))),
+            files: names.clone().map(PathBuf::from).collect(),
+            digests: dump.files.iter().map(dump::File::digest).collect(),
+            host_files: names.filter(|name| dump.is_host_file(name)).map(PathBuf::from).collect(),
+            certificates: unique(self.certificates.iter().map(|path| dir.join(path))),
+            other_paths: unique(other_paths.map(|path| dir.join(path))),
         };
         let (logs, log_dirs) = self.logs.finish(defaults);
         NginxInfo {

@@ -1,5 +1,6 @@
 //! Runs `nginx -V` and `nginx -T`, and returns their output.
 
+use super::super::errors;
 use crate::io::sys::command::{self, Account, is_program};
 use std::env;
 use std::ffi::OsString;
@@ -14,8 +15,6 @@ const DIRECTORIES: [&str; 4] =
     ["/usr/sbin", "/usr/local/sbin", "/usr/local/nginx/sbin", "/usr/local/openresty/nginx/sbin"];
 /// Maximum length in bytes of nginx's output.
 const MAX_OUTPUT: u64 = 16 << 20;
-/// Maximum length in characters of an error that nginx reports.
-const MAX_ERROR: usize = 400;
 
 struct Output {
     out: String,
@@ -76,9 +75,10 @@ async fn run(program: &Path, arguments: &[String], flag: &str) -> Result<Output,
     if status.success() {
         return Ok(Output { out, err });
     }
-    let reason =
-        error_in(&err).map_or_else(|| status.to_string(), |error| error.chars().take(MAX_ERROR).collect());
-    Err(format!("{name} {flag} failed: {reason}"))
+    Err(match error_in(&err) {
+        Some(error) => errors::failed_run(program, flag, error),
+        None => format!("{name} {flag} failed without a message: {status}"),
+    })
 }
 
 async fn read_all(pipe: Option<impl AsyncRead + Unpin>) -> Result<String, String> {

@@ -8,9 +8,13 @@
 use super::listen::Listen;
 use super::unique;
 use haclusterd_proto::sites::MAX_NAME;
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// nginx's default for `limit_req_status`.
+const LIMIT_STATUS: u16 = 503;
 
 /// A name at one address, or the address itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +25,20 @@ pub(crate) struct Site {
     pub address: SocketAddr,
     /// `None`: it has no certificate of its own.
     pub tls: Option<SiteTls>,
+    /// The file with its `server` block. If several blocks have this name and address, the first one that is not local counts.
+    pub file: Arc<Path>,
+    /// That file belongs to the host.
+    pub is_local: bool,
+    /// The status code with which `limit_req` refuses a request. `None`: no location of the site has such a limit.
+    pub limit_status: Option<u16>,
+}
+
+impl Site {
+    /// A socket of nginx, for which no block is known.
+    pub(in crate::io::checks::nginx) fn of_socket(address: SocketAddr) -> Site {
+        let file = Path::new("").into();
+        Site { name: String::new(), address, tls: None, file, is_local: false, limit_status: None }
+    }
 }
 
 /// Where a site's certificate is.
@@ -34,9 +52,52 @@ pub(crate) struct SiteTls {
     pub file: Option<PathBuf>,
 }
 
-/// A `server` block.
+/// What a block and the blocks in it say about `limit_req`.
 #[derive(Debug, Default)]
+pub(super) struct RateLimit {
+    is_set: bool,
+    status: Option<u16>,
+}
+
+impl RateLimit {
+    pub(super) fn take(&mut self, words: &[&str]) {
+        match words {
+            ["limit_req", ..] => self.is_set = true,
+            ["limit_req_status", code] => self.status = code.parse().ok(),
+            _ => {}
+        }
+    }
+
+    /// See [`Site::limit_status`].
+    fn status(&self, outer: &RateLimit) -> Option<u16> {
+        (self.is_set || outer.is_set).then(|| self.status.or(outer.status).unwrap_or(LIMIT_STATUS))
+    }
+}
+
+/// What the servers inherit from the `http` block.
+#[derive(Debug, Default)]
+pub(super) struct Inherited {
+    /// The first `ssl_certificate`.
+    certificate: Option<String>,
+    rate_limit: RateLimit,
+}
+
+impl Inherited {
+    /// Takes a directive of the `http` block.
+    pub(super) fn take(&mut self, words: &[&str]) {
+        self.rate_limit.take(words);
+        if let ["ssl_certificate", file] = words {
+            self.certificate.get_or_insert_with(|| (*file).into());
+        }
+    }
+}
+
+/// A `server` block.
+#[derive(Debug)]
 pub(super) struct Server {
+    file: Arc<Path>,
+    /// The file belongs to the host.
+    is_local: bool,
     /// It is in the `http` block.
     is_http: bool,
     /// There is a `listen` directive, perhaps for an address that cannot be checked.
@@ -48,16 +109,29 @@ pub(super) struct Server {
     certificate: Option<String>,
     /// `ssl_reject_handshake on`
     rejects_handshake: bool,
+    pub(super) rate_limit: RateLimit,
 }
 
 impl Server {
     /// `block`: the name of the block around the server.
-    pub(super) fn new(block: &str) -> Server {
-        Server { is_http: block == "http", ..Server::default() }
+    pub(super) fn new(block: &str, file: &Path, is_local: bool) -> Server {
+        Server {
+            file: file.into(),
+            is_local,
+            is_http: block == "http",
+            has_listen: false,
+            listens: Vec::new(),
+            tls: false,
+            names: Vec::new(),
+            certificate: None,
+            rejects_handshake: false,
+            rate_limit: RateLimit::default(),
+        }
     }
 
     /// Takes a directive of the `server` block.
     pub(super) fn take(&mut self, words: &[&str]) {
+        self.rate_limit.take(words);
         match words {
             ["listen", words @ ..] => {
                 self.has_listen = true;
@@ -116,8 +190,8 @@ pub(super) fn http_sockets(servers: &[Server]) -> Vec<SocketAddr> {
     unique(of_http.flat_map(Server::listens).map(|listen| listen.address))
 }
 
-/// Returns one site for each name and address. `inherited`: the certificate of the `http` block. `dir`: where relative paths begin.
-pub(super) fn sites(servers: &[Server], inherited: Option<&str>, dir: &Path) -> Vec<Site> {
+/// Returns one site for each name and address. `dir`: where relative paths begin.
+pub(super) fn sites(servers: &[Server], http: &Inherited, dir: &Path) -> Vec<Site> {
     let harmless: HashSet<SocketAddr> = endpoints(servers).into_iter().collect();
     // One `ssl` counts for all servers at its address.
     let with_tls: HashSet<SocketAddr> = servers
@@ -131,16 +205,27 @@ pub(super) fn sites(servers: &[Server], inherited: Option<&str>, dir: &Path) -> 
     let named = servers.iter().filter(|server| !server.names.is_empty()).flat_map(Server::listens);
     let named: HashSet<SocketAddr> = named.map(|listen| listen.address).collect();
 
-    let (mut sites, mut seen) = (Vec::new(), HashSet::new());
+    let mut sites: Vec<Site> = Vec::new();
+    let mut indexes: HashMap<(SocketAddr, &str), usize> = HashMap::new();
     for (block, server) in servers.iter().enumerate() {
         // Without one, nginx would log an error for each handshake.
-        let certificate = server.certificate.as_deref().or(inherited.filter(|_| server.is_http));
+        let certificate =
+            server.certificate.as_deref().or(http.certificate.as_deref().filter(|_| server.is_http));
         let certificate = certificate.filter(|_| !server.rejects_handshake);
 
         for Listen { address, .. } in server.listens() {
             let names = server.names.iter().map(String::as_str).chain([""]);
-            // The first block with a name gets its clients.
-            for name in names.filter(|name| !address.ip().is_loopback() && seen.insert((address, *name))) {
+            for name in names.filter(|_| !address.ip().is_loopback()) {
+                // The first block with a name gets its clients. But the other hosts have the site if any block is shared.
+                if let Some(index) = indexes.get(&(address, name)) {
+                    let site = &mut sites[*index];
+                    if site.is_local && !server.is_local {
+                        site.file = server.file.clone();
+                        site.is_local = false;
+                    }
+                    continue;
+                }
+
                 let has_tls = with_tls.contains(&address) && !(name.is_empty() && named.contains(&address));
                 let tls = certificate.filter(|_| has_tls).map(|certificate| {
                     let file = (!certificate.contains('$') && !certificate.starts_with("data:"))
@@ -149,7 +234,15 @@ pub(super) fn sites(servers: &[Server], inherited: Option<&str>, dir: &Path) -> 
                     let has_certificate = file.is_some() || !(name.is_empty() || name.contains('*'));
                     SiteTls { block, may_connect: has_certificate && harmless.contains(&address), file }
                 });
-                sites.push(Site { name: name.to_owned(), address, tls });
+                indexes.insert((address, name), sites.len());
+                sites.push(Site {
+                    name: name.to_owned(),
+                    address,
+                    tls,
+                    file: server.file.clone(),
+                    is_local: server.is_local,
+                    limit_status: server.rate_limit.status(&http.rate_limit),
+                });
             }
         }
     }
@@ -164,7 +257,7 @@ mod tests {
     fn found(servers: &[&str]) -> Vec<String> {
         let server = |text: &&str| {
             let (block, directives) = text.split_once(": ").unwrap();
-            let mut server = Server::new(block);
+            let mut server = Server::new(block, Path::new("/n"), false);
             for directive in directives.split(';') {
                 server.take(&directive.split_whitespace().collect::<Vec<_>>());
             }

@@ -115,7 +115,7 @@ fn each_name_is_a_site_with_the_certificate_of_its_first_block() {
                 server { listen 443; server_name *.b.test c.test a.test; ssl_certificate /$ssl_server_name; } \
                 server { listen 80; listen 443; server_name d.test; ssl_reject_handshake on; } ssl_certificate /all; } \
                 stream { server { listen 993 ssl; ssl_certificate /mail; } }";
-    let describe = |Site { name, address, tls }: &Site| {
+    let describe = |Site { name, address, tls, .. }: &Site| {
         let tls = tls.as_ref().map(|tls| format!(" {} {:?}", tls.may_connect, tls.file));
         format!("{name}:{}{}", address.port(), tls.unwrap_or_default())
     };
@@ -143,6 +143,44 @@ fn digest_leaves_out_the_files_of_the_host_and_never_changes() {
     assert_ne!(digest("locale.conf", "b;"), digest("locale.conf", "c;"));
     assert_eq!(digest("local/a", "b;"), digest("modules-enabled/b.conf", "c;"));
     assert_eq!(digest("local/a", "b;"), siphasher::sip::SipHasher13::new().hash(b"a;\n\0"));
+}
+
+#[test]
+fn site_is_local_if_all_of_its_blocks_are() {
+    let text = "http { include local/*; include shop; }\n\
+                # configuration file /etc/nginx/local/own:\n\
+                server { listen 80 default_server; listen 81; server_name own.test; ssl_certificate own.pem; }\n\
+                # configuration file /etc/nginx/shop:\n\
+                server { listen 80; server_name shop.test; ssl_certificate_key /k; ssl_certificate /$ssl_server_name; }";
+    let outline = parse(&[], text).outline;
+    let describe =
+        |it: &Site| format!("{}:{} {} {}", it.name, it.address.port(), it.file.display(), it.is_local);
+    let expected = [
+        "own.test:80 /etc/nginx/local/own true",
+        ":80 /etc/nginx/shop false",
+        "own.test:81 /etc/nginx/local/own true",
+        ":81 /etc/nginx/local/own true",
+        "shop.test:80 /etc/nginx/shop false",
+    ];
+    assert_eq!(Vec::from_iter(outline.sites.iter().map(describe)), expected);
+    assert_eq!(outline.host_files, paths(&["/etc/nginx/local/own"]));
+    assert_eq!(outline.certificates, paths(&["/etc/nginx/own.pem", "/k"]));
+
+    let digest = siphasher::sip::SipHasher13::new().hash(b"http { include local/*; include shop; }\n");
+    let compared = [("/etc/nginx/nginx.conf".into(), digest), ("/etc/nginx/shop".into(), outline.digests[2])];
+    assert_eq!(outline.compared_files(), compared);
+}
+
+#[test]
+fn rate_limit_is_found_in_each_block_around_or_in_a_server() {
+    for (text, status) in [
+        ("server { } limit_req_status 429;", None),
+        ("server { } limit_req zone=a;", Some(503)),
+        ("server { limit_req zone=a; } limit_req_status 429;", Some(429)),
+        ("server { location / { limit_req zone=a; limit_req_status 444; } }", Some(444)),
+    ] {
+        assert_eq!(parse(&[], &format!("http {{ {text} }}")).outline.sites[0].limit_status, status, "{text}");
+    }
 }
 
 #[test]

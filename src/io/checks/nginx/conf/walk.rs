@@ -32,9 +32,13 @@ struct Walk<'a> {
     work: usize,
 }
 
-/// Calls `visit` for each directive, with the names of the blocks around it and its own words. `global`: the directives of `-g`, which
-/// come first.
-pub(super) fn walk(dump: &Dump, global: &str, visit: impl FnMut(&[&str], &[&str])) -> Result<(), String> {
+/// Calls `visit` for each directive, with its file, the names of the blocks around it, and its own words. `global`: the directives of
+/// `-g`, which come first.
+pub(super) fn walk(
+    dump: &Dump,
+    global: &str,
+    visit: impl FnMut(&str, &[&str], &[&str]),
+) -> Result<(), String> {
     let mut walk = Walk { dump, open: Vec::new(), path: Vec::new(), work: 0 };
     let main = &dump.files[0];
     for (name, text) in [(main.name, main.text), ("-g", global)] {
@@ -47,7 +51,7 @@ pub(super) fn walk(dump: &Dump, global: &str, visit: impl FnMut(&[&str], &[&str]
 }
 
 impl Walk<'_> {
-    fn run(&mut self, mut visit: impl FnMut(&[&str], &[&str])) -> Result<(), &'static str> {
+    fn run(&mut self, mut visit: impl FnMut(&str, &[&str], &[&str])) -> Result<(), &'static str> {
         while let Some(file) = self.open.last_mut() {
             let before = file.lexer.at();
             let statement = file.lexer.statement()?;
@@ -69,13 +73,13 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn visit(&self, words: &[String], visit: &mut impl FnMut(&[&str], &[&str])) {
+    fn visit(&self, words: &[String], visit: &mut impl FnMut(&str, &[&str], &[&str])) {
         if self.in_data() {
             return;
         }
         let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        visit(&path, &words);
+        visit(self.open.last().map_or("", |file| file.name), &path, &words);
     }
 
     fn in_data(&self) -> bool {
@@ -144,7 +148,7 @@ mod tests {
     fn visited(text: &str, global: &str) -> Result<Vec<String>, String> {
         let text = format!("# configuration file /n/main:\n{text}");
         let mut visited = Vec::new();
-        walk(&Dump::read(&text)?, global, |path, words| {
+        walk(&Dump::read(&text)?, global, |_, path, words| {
             visited.push(format!("{}:{}", path.join("/"), words.join(" ")));
         })?;
         Ok(visited)
