@@ -80,6 +80,28 @@ fn backup_without_a_site_is_named_and_passed_over() {
 }
 
 #[test]
+fn sites_and_ports_in_local_are_not_compared() {
+    in_parallel(|| {
+        let lab = pair();
+        for (number, node) in (1..).zip(&lab.nodes) {
+            let local = node.nginx.root().join("local");
+            fs::create_dir(&local).unwrap();
+            let own = format!(
+                "server {{ listen 81 default_server; listen 900{number}; server_name lb{number}.test; }}"
+            );
+            fs::write(local.join("own.conf"), own).unwrap();
+            reload_with(node, "include local/*.conf; server { listen 81; server_name shop.test; }");
+        }
+        until_states(&lab, "shop.test:81", &["ok", "ok"]);
+
+        let table = lab.nodes[0].must(&["sites"]);
+        assert!(!table.contains("lb1.test") && !table.contains(":900"), "{table}");
+        lab.nodes[0].must(&["standby"]);
+        lab.until_owned_by(2);
+    });
+}
+
+#[test]
 fn each_kind_of_bad_certificate_is_a_lack() {
     in_parallel(|| {
         let lab = pair();
@@ -192,6 +214,9 @@ fn typo_that_nginx_has_not_loaded_is_named_at_once_and_a_problem_after_a_minute(
         std::thread::sleep(Duration::from_secs(55));
         ends(&lab, 1, "status", 0, "");
         until_reported(&lab, "nginx's files on lb2 fail their test");
+        // nginx's error could quote a password.
+        let status = said(&lab.nodes[0].run(&["status"]));
+        assert!(status.contains("new.site:1") && !status.contains("serv3r"), "{status}");
         fs::remove_file(file).unwrap();
         lab.until_ok(1..=2);
     });

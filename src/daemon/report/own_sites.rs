@@ -2,7 +2,7 @@
 
 use crate::config::{Config, Vip};
 use crate::engine::Listing;
-use crate::io::checks::nginx::{Found, Progress, SiteFacts};
+use crate::io::checks::nginx::{self, Found, Progress, SiteFacts};
 use haclusterd_proto::Level;
 use haclusterd_proto::control::Snapshot;
 use haclusterd_proto::problem::{Problem, ProblemKind};
@@ -21,6 +21,7 @@ pub(in crate::daemon) struct OwnSites {
     survey: Arc<Survey>,
     /// The progress in the last [`Listing`]. `None`: there was none.
     progress: Option<Progress>,
+    /// Why nginx's files fail their test. All hosts get it, so it quotes nothing from them.
     error: Option<String>,
 }
 
@@ -30,7 +31,7 @@ impl OwnSites {
         let progress = facts.iter().map(|it| it.progress).max().unwrap_or(Progress::Impossible);
         let found: Vec<Arc<Found>> = facts.iter().filter_map(|it| it.found.clone()).collect();
         let ips = config.all_vips().filter(|vip| !config.ignores_nginx(vip)).flat_map(Vip::ips).collect();
-        self.error = facts.iter().find_map(|it| it.error.clone());
+        self.error = facts.iter().find_map(|it| it.error.as_deref()).map(nginx::public);
 
         let mut is_new =
             !found.iter().map(Arc::as_ptr).eq(self.found.iter().map(Arc::as_ptr)) || ips != self.ips;

@@ -57,7 +57,7 @@ fn run(script: &Script, timeout: Duration, has_passed: &mut bool, result: &Unbou
         }
         RunResult::Exited { status, output } if output.is_empty() => (command::describe_exit(status), None),
         RunResult::Exited { status, output } => {
-            (format!("{}: {output}", command::describe_exit(status)), None)
+            (format!("{}: {}", command::describe_exit(status), super::nginx::public_output(&output)), None)
         }
         RunResult::NotStarted(reason) if !is_strict => {
             return drop(

@@ -5,6 +5,7 @@ use super::message::Message;
 use super::webhook::{self, Post};
 use crate::config::hooks::{Deed, Hook, Program};
 use crate::config::secret::shown_command;
+use crate::io::checks::nginx;
 use crate::io::sys::command::{self, Account, Invocation, RunResult};
 use std::time::Duration;
 
@@ -96,7 +97,9 @@ pub(super) fn run_program(
     match command::run(&invocation) {
         RunResult::Exited { status, .. } if status.success() => Ok(()),
         RunResult::Exited { status, output } if output.is_empty() => Err(command::describe_exit(status)),
-        RunResult::Exited { status, output } => Err(format!("{}: {output}", command::describe_exit(status))),
+        RunResult::Exited { status, output } => {
+            Err(format!("{}: {}", command::describe_exit(status), nginx::public_output(&output)))
+        }
         RunResult::NotStarted(reason) => Err(reason),
         RunResult::TimedOut(program) => {
             let reason = format!("did not exit within {}", humantime::format_duration(invocation.timeout));

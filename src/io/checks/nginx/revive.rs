@@ -3,7 +3,7 @@
 use super::super::http::Client;
 use super::super::worker::BlockingWorker;
 use super::master::Master;
-use super::{Shared, liveness};
+use super::{Shared, liveness, public_output};
 use crate::config::Restart;
 use crate::config::secret::shown_command;
 use crate::io::locked;
@@ -42,7 +42,8 @@ impl Restarter {
             let (result, program) = match command::run(&Invocation::new(&command, None, timeout)) {
                 RunResult::Exited { status, .. } if status.success() => (Ok(()), None),
                 RunResult::Exited { status, output } => {
-                    (Err(format!("{} {output}", command::describe_exit(status))), None)
+                    tracing::info!("cannot restart nginx: {output}");
+                    (Err(format!("{} {}", command::describe_exit(status), public_output(&output))), None)
                 }
                 RunResult::NotStarted(reason) => (Err(reason), None),
                 RunResult::TimedOut(program) => (Err("it did not exit in time".into()), Some(program)),
