@@ -60,6 +60,10 @@ copy_files() {
 
 # Does what debian/postinst does on a running system.
 update_services() {
+    # An earlier release may have written another drop-in for certbot.
+    if ls /etc/systemd/system/*certbot*.service.d/haclusterd.conf >/dev/null 2>&1; then
+        /usr/sbin/haclusterd files prepare-certbot || true
+    fi
     systemctl daemon-reload
     # A proxy that already runs does not start what its new drop-in wants.
     for proxy in nginx haproxy openresty angie; do

@@ -23,6 +23,10 @@ mv %{buildroot}/usr/share/zsh/vendor-completions %{buildroot}/usr/share/zsh/site
 %post
 systemd-sysusers haclusterd.conf
 [ "$1" != 1 ] || systemctl --quiet --no-reload enable haclusterd
+# An earlier release may have written another drop-in for certbot.
+if ls /etc/systemd/system/*certbot*.service.d/haclusterd.conf >/dev/null 2>&1; then
+    /usr/sbin/haclusterd files prepare-certbot || true
+fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     # A proxy that already runs does not start what its new drop-in wants.

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// certbot runs this program, below its directory, after each renewal.
 pub(super) const HOOK: &str = "renewal-hooks/deploy/haclusterd";
-/// The units that renew: on Debian, in the Red Hat family, and from a snap. deploy/debian/postrm names them too.
+/// The units that renew: on Debian, in the Red Hat family, and from a snap. The packages' scripts name them too.
 const UNITS: [&str; 3] = ["certbot", "certbot-renew", "snap.certbot.renew"];
 
 fn drop_ins() -> impl Iterator<Item = PathBuf> {
@@ -25,17 +25,20 @@ pub(crate) fn install(program: &Path) -> Result<(), String> {
     );
     write(&Path::new(CERTBOT_PATH).join(HOOK), &hook, 0o755)?;
 
-    let drop_in = format!(
+    drop_ins().try_for_each(|path| write(&path, &drop_in(&quoted), 0o644))
+}
+
+/// systemd skips a unit if its condition exits with 1 to 254, and fails it after 255 or a signal. The prefix `-` would ignore 1 too,
+/// and `SuccessExitStatus` would also hide certbot's own errors. So a shell decides. systemd leaves `$0` and `$?` within a word alone.
+fn drop_in(program: &str) -> String {
+    format!(
         "# Written by `haclusterd files trust`.\n\
          [Service]\n\
-         # Only the owner of the first VIP can answer the challenges.\n\
-         ExecCondition={quoted} files may-renew\n\
-         # certbot must still run if haclusterd was rolled back (2) or removed (203).\n\
-         SuccessExitStatus=2 203\n\
+         # Only the owner of the first VIP can answer the challenges. certbot still runs if haclusterd is missing or fails.\n\
+         ExecCondition=/bin/sh -c '\"$0\" files may-renew; test $? != 1' {program}\n\
          # Sends what certbot has changed after its hook, or what the hook could not send.\n\
-         ExecStartPost=-{quoted} files push {CERTBOT_PATH}\n"
-    );
-    drop_ins().try_for_each(|path| write(&path, &drop_in, 0o644))
+         ExecStartPost=-{program} files push {CERTBOT_PATH}\n"
+    )
 }
 
 /// Removes what [`install`] has written. Returns true if there was anything.
@@ -50,4 +53,30 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), String> {
     fs::write(path, text)
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode)))
         .map_err(cannot("write", path))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn certbot_is_only_skipped_after_exit_code_1() {
+        let dir = tempfile::tempdir().unwrap();
+        let condition_with = |program: &str| {
+            let text = drop_in(program);
+            assert!(!text.contains("SuccessExitStatus"));
+            let command = text.lines().find_map(|line| line.strip_prefix("ExecCondition=")).unwrap();
+            Command::new("sh").args(["-c", command]).current_dir(&dir).output().unwrap().status.code()
+        };
+
+        assert_eq!(condition_with("/nowhere/haclusterd"), Some(0));
+        for (script, code) in
+            [("exit 0", 0), ("exit 1", 1), ("exit 2", 0), ("exit 255", 0), ("kill -9 $$", 0)]
+        {
+            // `sh files may-renew` runs this script.
+            fs::write(dir.path().join("files"), script).unwrap();
+            assert_eq!(condition_with("/bin/sh"), Some(code), "{script}");
+        }
+    }
 }
