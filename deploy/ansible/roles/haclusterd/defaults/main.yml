@@ -9,6 +9,7 @@ haclusterd_interface: ""
 haclusterd_config: ""
 haclusterd_files_hosts: []
 haclusterd_files_paths: [/etc/nginx, /etc/letsencrypt]
+haclusterd_files_ignore: []
 haclusterd_first: "{{ groups['haclusterd'] | first }}"
 haclusterd_force_leave: false
 haclusterd_safe_to_stop_retries: 30

@@ -31,6 +31,10 @@ argument_specs:
         description: The directories that they share
         type: list
         elements: str
+      haclusterd_files_ignore:
+        description: Patterns of the files that belong to each host, and are neither sent nor compared. Empty it before a rollback to 0.7.0
+        type: list
+        elements: str
       haclusterd_first:
         description: The host that creates the cluster
       haclusterd_force_leave:
