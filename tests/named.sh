@@ -176,9 +176,11 @@ case "$target $name" in
         build_debug
         run tests/aws/run.sh target/test-aws "$program"
         ;;
-    'recipe certbot') ## Shared files under systemd, with certbot and a test CA
+    'recipe certbot') ## Shared files under systemd, with certbot and a test CA; needs PyPI
         build_debug
-        run env UNITS_CASE=certbot tests/units.sh "$program"
+        for certbot in ${CERTBOT:-debian newest}; do
+            run env UNITS_CASE=certbot CERTBOT="$certbot" tests/units.sh "$program"
+        done
         ;;
     'recipe cloud') ## Requests against the vendors' API models, the probe for load balancers, and OpenStack; needs PyPI
         build_debug

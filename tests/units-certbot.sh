@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Sourced by units.sh. Four hosts follow docs/guide/https.md, with Debian's nginx and certbot and their units. The client also runs the
 # test CA Pebble and the application. It requests each site all the time, and verifies the certificates.
+# With CERTBOT=newest, three hosts only get and renew a certificate, with the latest certbot from PyPI.
 : "${vip:?}" "${host:?}" "${source:?}" "${base:?}" "${UNITS_DEBS:?}"
 
 # shellcheck disable=SC2034 # `fail` reads it.
@@ -34,18 +35,23 @@ refused() {
 unpack() { for deb in "$UNITS_DEBS"/*.deb; do dpkg-deb --fsys-tarfile "$deb" | tar --extract --keep-directory-symlink --directory "$1"; done; }
 
 in_client() { ip netns exec client "$@"; }
+# start_pebble PORT
+start_pebble() {
+    cat >"pebble-$1.json" <<END
+{ "pebble": { "listenAddress": "$ca:$1", "managementListenAddress": "$ca:$(($1 + 1000))", "httpPort": 80, "tlsPort": 443,
+              "certificate": "/run/pebble.crt", "privateKey": "/run/pebble.key" } }
+END
+    in_client env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0 \
+        client/usr/bin/pebble -config "pebble-$1.json" >"pebble-$1.log" 2>&1 &
+}
 start_client_host() {
     plug client $ca
     mkdir client
     unpack client
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -addext subjectAltName=IP:$ca -keyout pebble.key -out pebble.crt 2>/dev/null
-    cat >pebble.json <<END
-{ "pebble": { "listenAddress": "$ca:14000", "managementListenAddress": "$ca:15000", "httpPort": 80, "tlsPort": 443,
-              "certificate": "/run/pebble.crt", "privateKey": "/run/pebble.key" } }
-END
     echo "$vip $shop $api" >names
     mount --bind names /etc/hosts
-    in_client env PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0 client/usr/bin/pebble -config pebble.json >pebble.log 2>&1 &
+    start_pebble 14000
     echo "pid /run/app.pid; error_log stderr; events {} http { access_log off; server { listen 8080; return 200; } }" >app.conf
     in_client nginx -c /run/app.conf -g 'daemon off;' &
     wait_for request --cacert pebble.crt -o root.crt https://$ca:15000/roots/0 2>/dev/null
@@ -74,11 +80,17 @@ create_with_certbot() {
     mkdir -p "$root/var/www/html"
     echo "$host" >"$root/var/www/html/index.html"
     unpack "$root"
+    [ "${CERTBOT-}" != newest ] || install_newest_certbot
     cp pebble.crt "$root/etc"
     printf '\nserver = https://%s:14000/dir\nno-random-sleep-on-renew = true\n' $ca >>"$root/etc/letsencrypt/cli.ini"
     write /etc/systemd/system/certbot.service.d/pebble.conf $'[Service]\nEnvironment=REQUESTS_CA_BUNDLE=/etc/pebble.crt'
     install_packages haclusterd.deb
     run systemctl restart nginx
+}
+install_newest_certbot() {
+    mkdir -p "$host/root/opt/certbot"
+    cp -a "$UNITS_DEBS/newest/." "$host/root/opt/certbot"
+    sed '1c #!/opt/certbot/bin/python' "$UNITS_DEBS/newest/bin/certbot" >"$host/root/usr/bin/certbot"
 }
 join_cluster() {
     on lb1 run haclusterd token create
@@ -91,6 +103,21 @@ serial_on() {
 }
 all_serve() { local each; for each in "${hosts[@]}"; do [ "$(serial_on "$each")" = "$1" ] || return; done; }
 stored_serial() { openssl x509 -noout -serial -in "$host/root/etc/letsencrypt/live/$shop/cert.pem"; }
+make_due() { sed -i '1i renew_before_expiry = 10 years' "$host/root/etc/letsencrypt/renewal/$shop.conf"; }
+# Succeeds if cron runs a command that has the manual's words in front.
+cron_renews() {
+    local words
+    # shellcheck disable=SC2016 # The manual has these backticks.
+    words=$(tr '\n' ' ' <"$source/docs/reference/files.md" | grep -oE '`[^`]*may-renew &&`' | sed -n '1s/`//gp')
+    [ -n "$words" ] || fail "files.md has no words for cron"
+    write /etc/pam.d/cron "$(printf '%s required pam_permit.so\n' auth account session)"
+    # cron runs this when it first starts, so the test need not wait for the next minute.
+    write /etc/cron.d/renew "@reboot root $words touch /var/renewed; touch /var/ended"
+    run systemctl start cron
+    wait_for test -e "$host/root/var/ended"
+    run systemctl stop cron
+    test -e "$host/root/var/renewed"
+}
 all_are_equal() {
     local each
     for each in "${hosts[@]}"; do diff -r --no-dereference --exclude local {lb1,"$each"}/root/etc/nginx || return; done
@@ -118,8 +145,49 @@ say "A new HTTPS site"
 wait_for has_owner lb1
 follow "Add an HTTPS site" 1
 all_serve "$(stored_serial)" || fail "a host lacks the certificate"
-start_requests
 on_all wait_for has_verdict
+
+if [ "${CERTBOT-}" = newest ]; then
+    say "certbot's own files on a backup stop no renewal, with $(quietly certbot --version)"
+    start_requests
+    # Like Let's Encrypt's staging server, this one needs another account. Its challenge reaches the owner, so the dry run fails.
+    start_pebble 14001
+    wait_for request --cacert pebble.crt -o /dev/null https://$ca:14001/dir 2>/dev/null
+    on lb2 refused 'simulated renewals failed' env REQUESTS_CA_BUNDLE=/etc/pebble.crt certbot renew --dry-run --server https://$ca:14001/dir
+    on lb2 run env REQUESTS_CA_BUNDLE=/etc/pebble.crt certbot renew
+    for written in accounts renewal; do
+        ! diff -rq lb{1,2}/root/etc/letsencrypt/$written || fail_here lb2 "expected that certbot writes to $written"
+    done
+
+    old=$(stored_serial)
+    make_due
+    follow Renew 1
+    [ "$(stored_serial)" != "$old" ] || fail "the owner has not renewed"
+    all_serve "$(stored_serial)" || fail "the renewal has not reached all hosts"
+    on_all wait_for has_verdict
+    stop_requests
+    say "The renewal has reached all hosts"
+    return
+fi
+
+say "With the manual's words, cron only renews on the owner"
+cron_renews || fail "cron has not renewed on the owner"
+! on lb2 cron_renews || fail_here lb2 "cron has renewed on a backup"
+
+say "An upgrade replaces the drop-in, and certbot's exit code 2 fails its unit"
+certbot_drop_ins=/etc/systemd/system/certbot.service.d
+echo 'SuccessExitStatus=2 203' >>lb3/root$certbot_drop_ins/haclusterd.conf
+on lb3 install_packages haclusterd.deb
+cmp lb{1,3}/root$certbot_drop_ins/haclusterd.conf || fail_here lb3 "the package has kept the old drop-in"
+write $certbot_drop_ins/typo.conf $'[Service]\nExecStart=\nExecStart=/usr/bin/certbot renew --typo'
+run systemctl daemon-reload
+refused 'certbot.service failed' systemctl start certbot
+[ "$(property certbot ExecMainStatus)" = 2 ] || fail "expected that certbot exits with 2"
+run rm $certbot_drop_ins/typo.conf
+run systemctl daemon-reload
+run systemctl reset-failed certbot
+on_all wait_for has_verdict
+start_requests
 
 say "A change, and its undo"
 sed -i "1i limit_req_zone \$binary_remote_addr zone=shop:1m rate=1000r/s;" lb1/root$site
@@ -132,7 +200,8 @@ if ! all_are_equal || grep -q mistake lb3/root$site; then fail "the undo has not
 say "A typo, a refused reload and a wrong upstream"
 echo 'typo;' >>lb1/root$site
 refused 'unknown directive "typo"' haclusterd files push
-cp lb3/root$site lb1/root$site
+run haclusterd files restore
+all_are_equal || fail "the typo is still there"
 on lb1 write /etc/nginx/local/only-here.conf ''
 echo 'include local/only-here.conf;' >>lb1/root$site
 stops_at_first_backup only-here.conf
@@ -153,7 +222,7 @@ sed -i '/server_name/a add_header Version 2;' $host/root$site
 follow "Change a site" 1
 grep -q '^lb1  is down' output || fail "the push does not name lb1"
 old=$(stored_serial)
-sed -i '1i renew_before_expiry = 10 years' $host/root/etc/letsencrypt/renewal/$shop.conf
+make_due
 run haclusterd files push
 on "$backup" follow Renew 1
 [ "$(on "$backup" stored_serial)" = "$old" ] || fail_here "$backup" "a backup has renewed"
@@ -185,8 +254,7 @@ say "A fourth host"
 on lb4 create_with_certbot
 on lb4 join_cluster
 on_all follow "Add or replace a host" 1
-on lb4 run haclusterd files trust lb1 lb2 lb3
-follow "Add or replace a host" 2
+on lb4 follow "Add or replace a host" 2
 hosts+=(lb4)
 all_serve "$new" || fail_here lb4 "the new host lacks the certificate"
 on_all wait_for has_verdict

@@ -4,6 +4,7 @@
 # haclusterd-keepalived.
 #
 #   UNITS_CASE  rpm, haproxy or certbot: run that units-*.sh instead
+#   CERTBOT     for the case certbot: debian, or newest for the latest release from PyPI [default: debian]
 #   UNITS_ROOT  a Debian system with systemd and nginx, whose /usr the containers get [default: this machine]
 #
 # Needs root. All changes stay in memory.
@@ -27,12 +28,19 @@ binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "
 
 # The packages are only unpacked on the hosts. Installing them here would enable certbot's timer.
 export UNITS_DEBS=$source/target/test-certbot
-if [ "${UNITS_CASE-}" = certbot ] && [ ! -e "$UNITS_DEBS/complete" ]; then
+debs=(certbot python3-certbot-nginx pebble cron)
+if [ "${UNITS_CASE-}" = certbot ] && ! grep -qsx "${debs[*]}" "$UNITS_DEBS/complete"; then
     mkdir -p "$UNITS_DEBS/partial"
     apt-get update -qq
     apt-get install -qq --download-only --reinstall --no-install-recommends \
-        -o Dir::Cache::archives="$UNITS_DEBS" -o APT::Sandbox::User=root certbot python3-certbot-nginx pebble
-    touch "$UNITS_DEBS/complete"
+        -o Dir::Cache::archives="$UNITS_DEBS" -o APT::Sandbox::User=root "${debs[@]}"
+    echo "${debs[*]}" >"$UNITS_DEBS/complete"
+fi
+if [ "${UNITS_CASE-}" = certbot ] && [ "${CERTBOT-}" = newest ] && [ -z "${UNITS_INSIDE-}" ]; then
+    # shellcheck source=/dev/null
+    . "$source/tests/need.sh" /usr/share/python-wheels:python3-venv
+    [ -e "$UNITS_DEBS/newest/bin/pip" ] || /usr/bin/python3 -m venv "$UNITS_DEBS/newest"
+    "$UNITS_DEBS/newest/bin/pip" install --quiet --disable-pip-version-check --upgrade certbot certbot-nginx
 fi
 
 # Runs in its own namespaces, so its processes, networks and mounts always end with it.
