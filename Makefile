@@ -5,7 +5,7 @@ CARGO ?= cargo
 # Cargo's target directory.
 TARGET = $$($(CARGO) metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 # The commit of the release from which nodes are upgraded, and to which they are rolled back.
-export LAST_RELEASE = 7ba19eb
+export LAST_RELEASE = a70101c
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-13s %s\n", $$1, $$2 }' Makefile

@@ -12,6 +12,7 @@ const OF_A9A3312: &str = include_str!("../released/a9a3312/journal.jsonl");
 const OF_D079C79: &str = include_str!("../released/d079c79/journal.jsonl");
 const OF_CEBD6F0: &str = include_str!("../released/cebd6f0/journal.jsonl");
 const OF_7BA19EB: &str = include_str!("../released/7ba19eb/journal.jsonl");
+const OF_A70101C: &str = include_str!("../released/a70101c/journal.jsonl");
 /// The ID of 10.0.0.101 in all journals.
 const SECOND_VIP: &str = "3115018181556409182";
 
@@ -74,6 +75,7 @@ fn journals() -> Vec<(String, &'static str)> {
         (OF_D079C79.into(), "0.4.0+d079c79"),
         (OF_CEBD6F0.into(), "0.5.0+cebd6f0"),
         (OF_7BA19EB.into(), "0.6.0+7ba19eb"),
+        (OF_A70101C.into(), "0.7.0+a70101c"),
         (with_schema(OF_7D0CA8E, 4), "0.1.0 (a commit between 7d0ca8e and a03b87d)"),
         (by(&with_schema(OF_A03B87D, 999), "9.0.0"), "9.0.0"),
         (by(&unknown_input, "0.1.0+1234567"), "0.1.0+1234567"),
@@ -117,7 +119,7 @@ fn exit_code_is_0_only_if_all_decisions_were_repeated() {
         assert_eq!(printed.code, expected, "{build}: {}", printed.errors);
         assert_eq!(
             same.is_some(),
-            [OF_A03B87D, OF_C6F502C, OF_1D7C95E, OF_A9A3312, OF_D079C79, OF_CEBD6F0, OF_7BA19EB]
+            [OF_A03B87D, OF_C6F502C, OF_1D7C95E, OF_A9A3312, OF_D079C79, OF_CEBD6F0, OF_7BA19EB, OF_A70101C]
                 .contains(&journal.as_str())
                 && haclusterd_journal::SCHEMA == 7,
             "{build}"

@@ -12,7 +12,8 @@ use std::process::{Command, Output};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_haclusterd");
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released");
-const LAST_RELEASE: &str = "7ba19eb";
+const LAST_RELEASE: &str = "a70101c";
+const ITS_LEVEL: Level = Level(6);
 
 fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
@@ -47,7 +48,7 @@ fn names_of_the_last_release_still_work() {
         if let Some(("key [cluster" | "key [vip", _)) = name.split_once("] ") {
             let settings = format!("{} = 1", name["key ".len()..].replace("] ", "]\n"));
             assert!(
-                level::of_settings(&settings).level > Level::OLDEST,
+                level::of_settings(&settings).level > ITS_LEVEL,
                 "{name} is not in src/config/parse/key/table.rs with `since`"
             );
         }

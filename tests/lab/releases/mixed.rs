@@ -1,6 +1,6 @@
-//! Clusters with nodes of this release and of the unchanged release 0.6.0. `make lab-releases` builds that, and runs these cases.
+//! Clusters with nodes of this release and of the unchanged release 0.7.0. `make lab-releases` builds that, and runs these cases.
 
-use super::{THREE, VIP, status};
+use super::{THREE, VIP};
 use crate::lab::{JOINS_LATER, Lab};
 use crate::node::{OLD_NFTABLES, own_program};
 use crate::orders::ends;
@@ -10,21 +10,21 @@ use std::path::Path;
 use std::time::Duration;
 
 /// Where `tests/released/build.sh` keeps it, whatever cargo's target directory is.
-const OF_7BA19EB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/7ba19eb/haclusterd");
+const OF_A70101C: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/a70101c/haclusterd");
 const SECOND: Duration = Duration::from_secs(1);
 /// A failover of one release takes at most the lease of 500 ms.
 const MAX_GAP: Duration = Duration::from_millis(600);
 
 fn is_built() -> bool {
-    let exists = Path::new(OF_7BA19EB).exists();
+    let exists = Path::new(OF_A70101C).exists();
     if !exists {
-        println!("NOT RUN: {OF_7BA19EB} is not built; to build it: make lab-releases");
+        println!("NOT RUN: {OF_A70101C} is not built; to build it: make lab-releases");
     }
     exists
 }
 
 fn old_cluster(roles: &[&str]) -> Lab {
-    Lab::form_with(roles, VIP, |node| node.program = OF_7BA19EB.into())
+    Lab::form_with(roles, VIP, |node| node.program = OF_A70101C.into())
 }
 
 /// Installs a release on one host as a package does, while a client sends requests.
@@ -63,7 +63,7 @@ fn upgrade_and_roll_back(roles: &[&str]) {
     let mut lab = old_cluster(roles);
     // In one of the two cases, the owner's fence has the layout for old kernels.
     lab.node(1).variables.extend((roles.len() == 2).then_some(OLD_NFTABLES));
-    for program in [own_program(), OF_7BA19EB.into()] {
+    for program in [own_program(), OF_A70101C.into()] {
         for host in 1..=roles.len() {
             install(&mut lab, host, &program);
             if host == 1 {
@@ -75,7 +75,7 @@ fn upgrade_and_roll_back(roles: &[&str]) {
 
 /// All files repeat a route and a check, which the settings then change.
 #[test]
-fn upgrade_from_7ba19eb_keeps_what_is_in_force() {
+fn upgrade_from_a70101c_keeps_what_is_in_force() {
     if !is_built() {
         return;
     }
@@ -98,7 +98,7 @@ fn upgrade_from_7ba19eb_keeps_what_is_in_force() {
             lab.node(host).edit("[[vip]]\n", &format!("{CHECK}[[vip]]\nroutes = ['10.5.0.0/16 dev eth0']\n"));
             ends(&lab, host, "reload", 0, "");
         }
-        apply(&lab, format!("{}\n{CHECK}fall = 7\n", settings(&lab).replace("10.5.0.0", "10.6.0.0")));
+        apply(&lab, format!("{}\n{CHECK}fall = 7\n", settings(&lab).replace("10.5.0.0", "10.7.0.0")));
 
         for host in 1..=2 {
             let before = in_force(&lab, host);
@@ -115,24 +115,6 @@ fn upgrade_from_7ba19eb_keeps_what_is_in_force() {
 
         apply(&lab, settings(&lab).replace("fall = 7", "fall = 8"));
         assert!((1..=2).all(|host| in_force(&lab, host).contains("fall = 8")));
-    });
-}
-
-#[test]
-fn new_vip_of_a_database_finishes_nothing_on_a_node_of_7ba19eb() {
-    if !is_built() {
-        return;
-    }
-    in_parallel(|| {
-        let mut lab = old_cluster(&THREE[..2]);
-        install(&mut lab, 2, &own_program());
-        let unfinished =
-            |lab: &Lab| lab.nodes[0].must(&["settings", "show"]).matches("finish = \"0s\"").count();
-
-        ends(&lab, 2, "vip add 10.0.0.101/24", 0, "");
-        assert_eq!(unfinished(&lab), 0);
-        ends(&lab, 2, "vip add 10.0.0.102/24 --no-checks", 0, "");
-        assert_eq!(unfinished(&lab), 1);
     });
 }
 
@@ -163,7 +145,7 @@ fn nodes_of_each_release_join_through_the_other_one() {
         lab.join_through(2, 3, 90);
         (1..=3).for_each(|host| lab.until_in_contact(host, 3));
         lab.until_ok(1..=3);
-        ends(&lab, 2, "status", 0, "releases 0.6.0+7ba19eb (lb1, lb3), ");
+        ends(&lab, 2, "status", 0, "releases 0.7.0+a70101c (lb1, lb3), ");
         ends(&lab, 1, "members", 0, haclusterd::release::VERSION);
         // To wait, each release reads the snapshot of the other one.
         ends(&lab, 1, "standby lb2 --wait", 0, "standby");
@@ -180,7 +162,7 @@ fn node_that_is_rolled_back_finds_the_others_and_uses_both_networks() {
             // Without seeds, lb3 can only find the others by its file.
             let config = lab.nodes[2].config().replace("seeds", "# ");
             lab.nodes[2].set_config(&config);
-            install(&mut lab, 3, OF_7BA19EB);
+            install(&mut lab, 3, OF_A70101C);
             ends(&lab, 3, "vip add 10.0.0.101/24 --force", 0, "is in force");
             ends(&lab, 1, "clear-failures lb3", 0, "");
             let seen = lab.observe("mixed releases: network lost", SECOND, |lab| lose(lab, HEARTBEAT));
@@ -192,57 +174,20 @@ fn node_that_is_rolled_back_finds_the_others_and_uses_both_networks() {
     }
 }
 
-#[test]
-fn old_release_holds_a_new_key_back_and_refuses_the_files_that_have_it() {
-    if is_built() {
-        in_parallel(|| {
-            let mut lab = old_cluster(THREE);
-            let file = lab.nodes[0].log_file().with_file_name("settings.toml");
-            let text = lab.nodes[0].must(&["settings", "show"]);
-            std::fs::write(&file, text.replace("[[vip]]\n", "[[vip]]\nfinish_ports = [80]\n")).unwrap();
-            let apply = format!("settings apply {}", file.display());
-
-            for host in 1..=3 {
-                if host > 1 {
-                    ends(&lab, 1, &apply, 1, &format!("on all members: upgrade lb{host}"));
-                }
-                lab.node(host).program = own_program();
-                lab.node(host).restart();
-                lab.until_ok(1..=3);
-            }
-            ends(&lab, 1, &apply, 0, "is in force");
-
-            lab.node(3).stop();
-            lab.node(3).program = OF_7BA19EB.into();
-            ends(&lab, 3, "run", 1, "this cluster needs haclusterd");
-            lab.node(3).program = own_program();
-            lab.node(3).start();
-            lab.until_ok(1..=3);
-
-            ends(&lab, 1, "settings undo", 0, "is in force");
-            lab.node(3).program = OF_7BA19EB.into();
-            lab.node(3).restart();
-            lab.until_ok(1..=3);
-            let version = |host| status(&lab, host)["cluster"]["settings_version"].take();
-            assert_eq!(version(3), version(1));
-        });
-    }
-}
-
-mod site_of_7ba19eb {
+mod site_of_a70101c {
     use super::*;
 
     #[test]
     fn dead_service_behind_a_script_with_a_weight_gets_no_vip() {
         if is_built() {
-            in_parallel(|| crate::weighted::dead_backup_is_refused_by(OF_7BA19EB));
+            in_parallel(|| crate::weighted::dead_backup_is_refused_by(OF_A70101C));
         }
     }
 
     #[test]
     fn database_keeps_one_writer() {
         if is_built() {
-            in_virtual_time(|| crate::kept::database_keeps_one_writer_beside(OF_7BA19EB));
+            in_virtual_time(|| crate::kept::database_keeps_one_writer_beside(OF_A70101C));
         }
     }
 
@@ -265,32 +210,13 @@ mod site_of_7ba19eb {
 
                 lab.node(3).kill();
                 lab.until_voters(&[1, 2, 4], &["lb1", "lb2", "lb4"]);
-                restart_with(&mut lab, OF_7BA19EB);
+                restart_with(&mut lab, OF_A70101C);
                 restart_with(&mut lab, &own_program());
                 ends(&lab, 1, "voter list", 0, "lb4 (in place of lb3)");
-                lab.node(3).program = OF_7BA19EB.into();
+                lab.node(3).program = OF_A70101C.into();
                 lab.node(3).start();
                 lab.until_voters(&[1, 2, 3, 4], &["lb1", "lb2", "lb3"]);
             });
         }
     }
-}
-
-#[test]
-fn files_name_the_node_that_needs_the_upgrade() {
-    if !is_built() {
-        return;
-    }
-    in_parallel(|| {
-        let mut lab = crate::files::sharing(2);
-        let config = lab.nodes[1].config();
-        lab.nodes[1].set_config(config.split("[files]").next().unwrap());
-        lab.node(2).program = OF_7BA19EB.into();
-        lab.node(2).restart();
-        lab.until_ok(1..=2);
-
-        for command in ["files trust lb2", "files push", "files diff lb2"] {
-            ends(&lab, 1, command, 1, "lb2 has release 0.6.0, which cannot share files: upgrade it");
-        }
-    });
 }

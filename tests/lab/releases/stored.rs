@@ -53,7 +53,7 @@ impl Recorded {
         serde_json::from_slice(&fs::read(self.0.join("status.json")).unwrap()).unwrap()
     }
 
-    /// Asserts that the host has the recorded cluster and VIPs, and that it can be rolled back to 0.6.0.
+    /// Asserts that the host has the recorded cluster and VIPs, and that it can be rolled back to the last release.
     fn assert_whole(&self, lab: &Lab, host: usize) {
         let (then, now) = (self.status(), status(lab, host));
         for field in ["id", "voters", "voters_version", "mode"] {
@@ -164,6 +164,11 @@ fn cluster_of_7ba19eb_opens_whole() {
 }
 
 #[test]
+fn cluster_of_a70101c_opens_whole() {
+    in_parallel(|| drop(four_nodes_open_whole("a70101c")));
+}
+
+#[test]
 fn cluster_of_7d0ca8e_opens_whole() {
     in_parallel(|| {
         let mut lab = four_nodes_open_whole(WITH_CA);
@@ -179,7 +184,9 @@ fn cluster_of_7d0ca8e_opens_whole() {
 #[test]
 fn small_clusters_of_each_release_open_years_later() {
     in_parallel(|| {
-        for commit in [WITH_CA, "a03b87d", "c6f502c", "1d7c95e", "a9a3312", "d079c79", "cebd6f0", "7ba19eb"] {
+        for commit in
+            [WITH_CA, "a03b87d", "c6f502c", "1d7c95e", "a9a3312", "d079c79", "cebd6f0", "7ba19eb", "a70101c"]
+        {
             for (cluster, hosts) in [("single", 1), ("pair", 2), ("keepalived", 1)] {
                 let recorded = Recorded::of(commit, cluster);
                 let mut lab = recorded.install(hosts, 3 * YEAR_S);
