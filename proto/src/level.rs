@@ -22,10 +22,10 @@ impl Level {
     pub const PORTS: Level = Level(6);
     /// Adds `check.host_sites`, and the exchange of sites.
     pub const SITES: Level = Level(6);
-    /// Adds the conversations of `haclusterd files`.
-    pub const FILES: Level = Level(6);
+    /// Adds the conversations of `haclusterd files`, and the ranking by shared files.
+    pub const FILES: Level = Level(7);
     /// The level of this release.
-    pub const NEWEST: Level = Level::FINISH_PORTS;
+    pub const NEWEST: Level = Level::FILES;
 }
 
 impl Default for Level {

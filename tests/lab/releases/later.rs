@@ -55,19 +55,19 @@ fn new_key_waits_for_all_members_and_undo_allows_a_rollback() {
         ends(&lab, 2, &format!("{apply} --dry-run"), 1, "on all members: upgrade lb3");
         let config = lab.nodes[1].config();
         lab.nodes[1].set_config(&config.replace("[cluster]\n", "[cluster]\nall_failed = 'release'\n"));
-        ends(&lab, 2, "reload", 1, "cluster.all_failed needs level 7");
+        ends(&lab, 2, "reload", 1, "cluster.all_failed needs level 8");
         lab.nodes[1].set_config(&config);
 
         upgrade(&mut lab, 3);
         assert!(stored(&lab, 3, "cluster.json").contains("\"level\":5"));
         ends(&lab, 1, &apply, 0, "version 1");
-        ends(&lab, 3, "status -o wide", 0, "the cluster needs level 7");
+        ends(&lab, 3, "status -o wide", 0, "the cluster needs level 8");
         lab.node(3).variables.clear();
-        ends(&lab, 3, "check", 1, "another release with level 7, for cluster.all_failed");
+        ends(&lab, 3, "check", 1, "another release with level 8, for cluster.all_failed");
         let token = lab.nodes[3].log_file().with_file_name("token");
         fs::write(&token, lab.nodes[0].must(&["token", "create", "--quiet"])).unwrap();
         let join = format!("join 10.0.0.11 --name lb4 --token-file {}", token.display());
-        ends(&lab, 4, &join, 29, "but the new node has level 6: upgrade it");
+        ends(&lab, 4, &join, 29, "but the new node has level 7: upgrade it");
 
         ends(&lab, 2, "settings undo", 0, "version 2");
         ends(&lab, 3, "check", 0, "is valid");

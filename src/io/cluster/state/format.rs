@@ -3,7 +3,7 @@
 //! A file that names its level looks like this:
 //!
 //! ```text
-//! {"newest": "this cluster needs haclusterd 0.7.0 or ...", "level": 6, "content": ...}
+//! {"newest": "this cluster needs haclusterd 0.8.0 or ...", "level": 6, "content": ...}
 //! ```
 //! A release that lacks the level refuses the file, and prints the sentence. A file without this envelope has only its content.
 
