@@ -113,6 +113,22 @@ pub struct SiteReport {
     pub inherited: Vec<Inheritance>,
     /// Empty unless the node shares files.
     pub files: FileVersions,
+    /// `None`: the node shares no files, or is below [`Level::FILES`](crate::Level::FILES).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sharing: Option<Sharing>,
+}
+
+/// The state of a node's shared files. Two nodes *share* if each one trusts the other.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sharing {
+    /// The members that may read and replace its files.
+    pub trusted: BTreeSet<NodeId>,
+    /// The digest of all shared files on its disk.
+    pub disk: u64,
+    /// The files on its disk differ from its versions.
+    pub has_edits: bool,
+    /// It has the files of a push whose test has not ended.
+    pub is_testing: bool,
 }
 
 /// The number of each shared path's version. The key is equal on all hosts whose versions go back to the same first push.
@@ -127,6 +143,7 @@ impl SiteReport {
         let mut lists = own.chain(self.inherited.iter().map(|inherited| &*inherited.sites));
         self.digests.all.len() <= MAX_DIGESTS
             && self.files.len() <= crate::files::MAX_PATHS
+            && self.sharing.as_ref().is_none_or(|it| it.trusted.len() <= crate::document::MAX_MEMBERS)
             && self.inherited.len() <= crate::cluster::MAX_VIPS
             && lists.all(|sites| {
                 each(sites).count() <= MAX_SITES && each(sites).all(|(_, name, _)| is_name(name))
@@ -141,7 +158,7 @@ pub struct MemberSites {
     pub lacking: usize,
     /// The first of them.
     pub first_lack: Option<String>,
-    /// Names of the nodes that have replaced its configuration of nginx with another one.
+    /// Names of the nodes that have a later version of its shared files, or have replaced its configuration of nginx with another one.
     pub behind: Vec<String>,
     /// When its first certificate expires, in seconds since 1970.
     pub first_expiry: Option<i64>,

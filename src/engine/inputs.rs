@@ -35,6 +35,7 @@ impl Engine {
             Input::Level(node, level) => {
                 self.election.peers.set_level(node, level);
                 self.update_listening(now);
+                self.update_sites(now);
                 self.repeat_ports(node);
             }
             Input::Check { name, part, outcome } => self.check_result(&name, &part, &outcome, now),
@@ -143,6 +144,7 @@ impl Engine {
             Input::Sockets(sockets) => self.node.listening.sockets = Some(sockets.into_iter().collect()),
             Input::Listed(listing) => self.node.sites.note(listing, self.node.config.record.incarnation),
             Input::Files(versions) => self.node.sites.note_files(versions),
+            Input::Sharing(sharing) => self.node.sites.note_sharing(sharing),
             Input::Sites(from, report) => self.node.sites.receive(from, report),
             Input::PortAccepted(vip) => self.change_vip(vip, now, |vip, view, _| vip.port_accepted(view)),
             Input::Prepare(command) => self.test_next_owners(&command, now),

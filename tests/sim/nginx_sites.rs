@@ -6,7 +6,7 @@ use super::verdicts::status;
 use haclusterd_engine::{Config, Input, Listing};
 use haclusterd_proto::Level;
 use haclusterd_proto::control::NodeCommand;
-use haclusterd_proto::sites::{MemberSites, SiteState, Survey, Tls};
+use haclusterd_proto::sites::{MemberSites, Sharing, SiteState, Survey, Tls};
 use haclusterd_sim::world::{MS, Plan, SECOND};
 
 const STANDBY: NodeCommand = NodeCommand::Standby { on: true, force: false };
@@ -19,6 +19,10 @@ const SHOP: (&str, Tls) = ("shop", VALID);
 /// The digests of successive configurations.
 const OLD: u64 = 1;
 const NEW: u64 = 2;
+/// The digest of a disk with edits.
+const EDITED: u64 = 99;
+/// The first push of the shared path.
+const ORIGIN: u64 = 7;
 
 fn by_number(at: usize, config: &mut Config) {
     equal(at, config);
@@ -182,24 +186,200 @@ fn edit_that_nginx_has_not_loaded_changes_neither_digest_nor_sites() {
     assert_eq!(problems(&site, 0), [""; 0]);
 }
 
-/// L4: a renewed certificate changes no digest.
-#[test]
-fn host_with_an_earlier_version_of_shared_files_is_behind() {
-    let mut site = cluster(one_vip(1, 3), by_number);
-    let set =
-        |site: &mut Site, at, origin, number| site.world.feed(at, Input::Files([(origin, number)].into()));
-    (0..3).for_each(|at| set(&mut site, at, 7, 1));
+/// The shared files of a host.
+#[derive(Clone, Copy, Debug)]
+enum Files {
+    /// This version and no edits. The digest of its disk is that number.
+    Clean(u64),
+    /// This version, and edits that give its disk this digest.
+    Edited(u64, u64),
+    /// It is testing this version, and still has the number before.
+    Testing(u64),
+    /// No version at all.
+    Unversioned,
+}
+
+/// Gives these files to a host that trusts those hosts.
+fn share_with(site: &mut Site, at: usize, trusted: &[usize], files: Files) {
+    let trusted = trusted.iter().filter(|other| **other != at).map(|other| site.world.id(*other)).collect();
+    let clean = Sharing { trusted, ..Sharing::default() };
+    let (number, sharing) = match files {
+        Files::Clean(number) => (Some(number), Sharing { disk: number, ..clean }),
+        Files::Edited(number, disk) => (Some(number), Sharing { disk, has_edits: true, ..clean }),
+        Files::Testing(number) => (Some(number - 1), Sharing { disk: number, is_testing: true, ..clean }),
+        Files::Unversioned => (None, clean),
+    };
+    site.world.feed(at, Input::Files(number.map(|number| (ORIGIN, number)).into_iter().collect()));
+    site.world.feed(at, Input::Sharing(Some(sharing)));
+}
+
+/// Gives the hosts these files, and makes all of them trust each other.
+fn share(site: &mut Site, files: &[Files]) {
+    let all = Vec::from_iter(0..files.len());
+    for (at, files) in files.iter().enumerate() {
+        share_with(site, at, &all, *files);
+    }
     site.run(SECOND);
+}
+
+/// The order of the hosts, on which all of them must agree.
+fn order(site: &Site, hosts: usize) -> Vec<String> {
+    let at = |at| Vec::from_iter(site.status(at).ranking.iter().map(|rank| rank.node.to_string()));
+    (1..hosts).for_each(|other| assert_eq!(at(other), at(0)));
+    at(0)
+}
+
+/// Why `explain` puts a host at this place.
+fn why_at(site: &Site, place: usize) -> String {
+    site.status(0).ranking[place].behind_because.clone().unwrap()
+}
+
+/// L5: the priorities ask for the opposite order.
+#[test]
+fn backups_rank_by_the_owners_files_then_by_the_newest_version() {
+    for (last, why) in [
+        (Files::Clean(1), "it lacks the newest version of the shared files"),
+        (Files::Unversioned, "it lacks the newest version of the shared files"),
+        (Files::Edited(2, EDITED + 1), "it has edits in its shared files"),
+        (Files::Testing(3), "it is testing a push of shared files"),
+    ] {
+        let mut site = cluster(one_vip(1, 4), by_number);
+        share(&mut site, &[Files::Edited(2, EDITED), last, Files::Clean(2), Files::Edited(1, EDITED)]);
+
+        assert_eq!(order(&site, 4), ["n0", "n3", "n2", "n1"], "{last:?}");
+        assert_eq!([why_at(&site, 2), why_at(&site, 3)], ["it has other shared files than the owner", why]);
+        site.world.power_off(0);
+        site.run(15 * SECOND);
+        assert_eq!(site.owners(), [0, 3]);
+    }
+}
+
+/// L5
+#[test]
+fn owner_keeps_the_vip_whatever_its_shared_files_are() {
+    for files in [Files::Edited(2, EDITED), Files::Clean(1), Files::Testing(3)] {
+        let mut site = cluster(one_vip(1, 3), by_number);
+        share(&mut site, &[files, Files::Clean(2), Files::Clean(2)]);
+        site.stays_served_by(0, 20 * SECOND);
+    }
+}
+
+/// L4, L5: its reload is the latest one, and has replaced the configuration of the others.
+#[test]
+fn preferred_host_that_boots_with_a_refused_edit_stays_a_backup_and_nobody_is_behind_it() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    share(&mut site, &[Files::Edited(1, EDITED), Files::Clean(1), Files::Clean(1)]);
     site.world.power_off(0);
-    (1..3).for_each(|at| set(&mut site, at, 7, 2));
+    site.until_served_by(1, SECOND);
+
+    site.world.load_nginx(0, survey(&[WWW, SHOP]), NEW);
+    site.world.start(0);
+    site.stays_served_by(1, 20 * SECOND);
+    assert_eq!(problems(&site, 2), [""; 0]);
+    assert!((0..3).all(|node| sites_of(&site, 2, node).behind.is_empty()));
+    assert_eq!(order(&site, 3), ["n1", "n2", "n0"]);
+
+    share_with(&mut site, 0, &[1, 2], Files::Clean(1));
+    site.until_served_by(0, 2 * SECOND);
+}
+
+/// L5: the owner is testing the same files.
+#[test]
+fn host_that_is_testing_a_push_is_passed_over() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    share(&mut site, &[Files::Testing(2), Files::Testing(2), Files::Clean(1)]);
+    site.world.power_off(0);
+    site.run(15 * SECOND);
+    assert_eq!(site.owners(), [0, 2]);
+    let reason = site.status(2).reason;
+    assert!(reason.ends_with("priority 130; n1 is testing a push of shared files"), "{reason}");
+}
+
+/// L5
+#[test]
+fn host_with_the_newest_version_gets_the_vip_after_all_hosts_have_booted() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    share(&mut site, &[Files::Clean(1), Files::Clean(2)]);
+    (0..2).for_each(|at| site.world.power_off(at));
+    site.run(5 * SECOND);
+
+    (0..2).for_each(|at| site.world.start(at));
+    site.run(20 * SECOND);
+    assert_eq!(site.owners(), [0, 1]);
+}
+
+/// L4, L6: a renewed certificate changes no digest.
+#[test]
+fn host_that_has_missed_a_push_is_behind_but_the_engine_reports_no_problem() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    share(&mut site, &[Files::Clean(1); 3]);
+    site.world.power_off(0);
+    (1..3).for_each(|at| share_with(&mut site, at, &[0, 1, 2], Files::Clean(2)));
     site.run(SECOND);
 
     site.world.start(0);
     site.stays_served_by(1, 20 * SECOND);
-    assert_eq!(problems(&site, 2), ["node_behind n0"]);
-    // Its versions go back to another first push.
-    set(&mut site, 0, 8, 1);
+    assert_eq!(sites_of(&site, 2, 0).behind, ["n1", "n2"]);
+    assert_eq!(problems(&site, 2), [""; 0]);
+
+    share_with(&mut site, 0, &[1, 2], Files::Clean(2));
     site.until_served_by(0, 2 * SECOND);
+}
+
+/// L5
+#[test]
+fn only_a_push_excuses_the_lack_of_a_site_among_hosts_that_share() {
+    let mut site = cluster(one_vip(1, 2), by_number);
+    share(&mut site, &[Files::Clean(1), Files::Edited(1, EDITED)]);
+    reload(&mut site, 1, &[WWW], NEW);
+    assert!(site.move_to(1, false).unwrap_err().contains("shop:443"));
+
+    share(&mut site, &[Files::Clean(1), Files::Clean(2)]);
+    site.move_to(1, false).unwrap();
+}
+
+/// L4, L6
+#[test]
+fn with_trust_in_one_direction_only_the_reloads_count() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    share(&mut site, &[Files::Clean(2); 3]);
+    share_with(&mut site, 1, &[], Files::Edited(1, EDITED));
+    site.run(SECOND);
+    assert_eq!(order(&site, 3), ["n0", "n1", "n2"]);
+    assert_eq!(problems(&site, 2), [""; 0]);
+
+    reload(&mut site, 0, &[WWW, SHOP], NEW);
+    assert_eq!(order(&site, 3), ["n0", "n2", "n1"]);
+    assert_eq!(problems(&site, 2), ["node_behind n1"]);
+
+    site.command(0, &NodeCommand::ClearFailures).unwrap();
+    site.run(SECOND);
+    assert_eq!(problems(&site, 2), [""; 0]);
+}
+
+/// L4, L5: at that level, numbers and then reloads count, whatever the trust and the disks are.
+#[test]
+fn member_of_level_6_keeps_its_order_in_force() {
+    let mut site = cluster(one_vip(1, 4), by_number);
+    let set_level = |site: &mut Site, level| {
+        (0..3).for_each(|at| site.world.feed(at, Input::Level(site.world.id(3), level)));
+    };
+    set_level(&mut site, Level::SITES);
+    share(&mut site, &[Files::Clean(2), Files::Edited(2, EDITED), Files::Clean(2)]);
+    assert_eq!(order(&site, 3), ["n0", "n1", "n2", "n3"]);
+
+    share(&mut site, &[Files::Clean(2), Files::Clean(1), Files::Clean(2)]);
+    assert_eq!(order(&site, 3), ["n0", "n2", "n3", "n1"]);
+    assert_eq!(problems(&site, 2), ["node_behind n1"]);
+
+    share(&mut site, &[Files::Clean(2), Files::Edited(2, EDITED), Files::Clean(2)]);
+    for at in [0, 1, 3] {
+        reload(&mut site, at, &[WWW, SHOP], NEW);
+    }
+    assert_eq!(order(&site, 3), ["n0", "n1", "n3", "n2"]);
+
+    set_level(&mut site, Level::FILES);
+    assert_eq!(order(&site, 3), ["n0", "n2", "n3", "n1"]);
 }
 
 /// L6

@@ -272,6 +272,8 @@ pub enum Input {
     Listed(Listing),
     /// The versions of the files that this host shares.
     Files(haclusterd_proto::sites::FileVersions),
+    /// The state of the files that this host shares. `None`: it shares none.
+    Sharing(Option<haclusterd_proto::sites::Sharing>),
     /// The last [`Action::PublishSites`] of another node.
     Sites(NodeId, Arc<SiteReport>),
     /// The VIPs for which this host is ready as a real server, with its own addresses on their networks.

@@ -184,9 +184,13 @@ impl<'a> Warnings<'a> {
     /// L3, L6: whether this node lacks sites, or is behind. The daemon reports its expired certificates.
     fn site_warnings(&self) -> Vec<Problem> {
         let (view, node) = (self.view, &self.view.node.config.record.name);
-        let Some(own) = view.node.sites.overview.member(view.me()) else { return Vec::new() };
-        let mut warnings =
-            Vec::from_iter(own.behind.first().map(|ahead| ProblemKind::Behind { node, ahead }.into()));
+        let overview = &view.node.sites.overview;
+        if overview.member(view.me()).is_none() {
+            return Vec::new();
+        }
+
+        let ahead = overview.reported_ahead(view.me());
+        let mut warnings = Vec::from_iter(ahead.map(|ahead| ProblemKind::Behind { node, ahead }.into()));
 
         let lacks = |vip: &Vip| {
             let all = view.node.sites.lacks(vip.id(), view.me());

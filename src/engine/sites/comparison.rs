@@ -1,7 +1,8 @@
-//! Which of a VIP's sites each host lacks, and which hosts are behind (L1, L2, L4, L5).
+//! Which of a VIP's sites each host lacks, and how the hosts compare for it (L1, L2).
 
+use super::freshness::{Freshness, Peers, Relation};
 use haclusterd_proto::NodeId;
-use haclusterd_proto::sites::{self, Digests, SiteReport, SiteState, Sites, Tls};
+use haclusterd_proto::sites::{self, SiteReport, SiteState, Sites, Tls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
@@ -38,32 +39,6 @@ impl Host {
     pub(super) fn may_have(&self, socket: SocketAddr, name: &str) -> bool {
         self.sites().is_none_or(|sites| find(sites, socket, name).is_some())
     }
-
-    /// L4
-    fn is_behind(&self, other: &Host) -> bool {
-        let (Some(own), Some(theirs)) = (&self.report, &other.report) else { return false };
-        // Versions also show a change of certificates alone, and they need no clock.
-        if has_earlier_files(own, theirs) || has_earlier_files(theirs, own) {
-            return !has_earlier_files(theirs, own);
-        }
-
-        let (own, theirs) = (&own.digests, &theirs.digests);
-        // After a rollback, each has replaced the other's configuration.
-        has_replaced(theirs, own) && (!has_replaced(own, theirs) || own.loaded_at < theirs.loaded_at)
-    }
-}
-
-/// Whether `other` has a later version of a path that both share.
-fn has_earlier_files(node: &SiteReport, other: &SiteReport) -> bool {
-    node.files.iter().any(|(origin, number)| other.files.get(origin).is_some_and(|later| number < later))
-}
-
-/// Whether the present configuration of `other` is an earlier one of `node`.
-fn has_replaced(node: &Digests, other: &Digests) -> bool {
-    node.all
-        .split_last()
-        .zip(other.all.last())
-        .is_some_and(|((_, earlier), present)| earlier.contains(present))
 }
 
 /// The latest time at which any host has seen a certificate expire.
@@ -93,6 +68,8 @@ pub(super) struct Scope {
     pub are_ports_written: bool,
     /// See [`VipConfig::only`](crate::VipConfig::only).
     pub only: Vec<String>,
+    /// All members have the level at which it matters which hosts share files.
+    pub knows_sharing: bool,
     /// Its owner, or else its last one.
     pub owner: Option<NodeId>,
     /// Its place in the owner's [`SiteReport::inherited`].
@@ -124,24 +101,27 @@ pub(crate) struct Comparison {
     /// The sites that each host has not loaded.
     missing: BTreeMap<NodeId, Arc<Sites>>,
     /// Each host that is behind another, with that one.
-    behind: BTreeSet<(NodeId, NodeId)>,
-    owner: Option<NodeId>,
+    behind: BTreeMap<(NodeId, NodeId), Relation>,
+    freshness: BTreeMap<NodeId, Freshness>,
 }
 
 impl Comparison {
     /// `None`: a host cannot list its sites, so nothing could be compared fairly.
-    pub(super) fn new(scope: &Scope, hosts: &[Host]) -> Option<Comparison> {
+    pub(super) fn new(scope: &Scope, all: &[Host]) -> Option<Comparison> {
         let hosts: Vec<&Host> =
-            hosts.iter().filter(|host| scope.only.is_empty() || scope.only.contains(&host.name)).collect();
+            all.iter().filter(|host| scope.only.is_empty() || scope.only.contains(&host.name)).collect();
         if hosts.iter().any(|host| host.cannot_list()) {
             return None;
         }
 
-        let mut comparison = Comparison { owner: scope.owner, ..Comparison::default() };
+        let mut comparison = Comparison::default();
+        let peers = Peers { all, candidates: &hosts, knows_sharing: scope.knows_sharing };
         let (needs, expired_until) = (needs(scope, &hosts), expired_until(hosts.iter().copied()));
         for host in &hosts {
-            let ahead = hosts.iter().filter(|other| host.is_behind(other));
-            comparison.behind.extend(ahead.map(|other| (host.node, other.node)));
+            for other in hosts.iter().filter(|other| peers.is_behind(host, other)) {
+                comparison.behind.insert((host.node, other.node), peers.relation(host, other));
+            }
+            comparison.freshness.insert(host.node, peers.freshness(host, scope.owner));
 
             let Some(sites) = host.sites() else { continue };
             let (mut lacks, mut missing) = (BTreeMap::new(), Sites::new());
@@ -187,15 +167,17 @@ impl Comparison {
 
     /// L4
     pub(crate) fn is_behind(&self, node: NodeId, other: NodeId) -> bool {
-        self.behind.contains(&(node, other))
+        self.behind.contains_key(&(node, other))
     }
 
-    /// L5: whether the node is behind the owner. If none is known, as after all hosts have booted, any other host counts.
-    pub(crate) fn ranks_as_behind(&self, node: NodeId) -> bool {
-        match self.owner {
-            Some(owner) => self.is_behind(node, owner),
-            None => self.behind.iter().any(|(behind, _)| *behind == node),
-        }
+    /// L6: whether the node is behind the other one, and no problem of shared files covers that.
+    pub(super) fn is_reported_behind(&self, node: NodeId, other: NodeId) -> bool {
+        self.behind.get(&(node, other)).is_some_and(|relation| *relation != Relation::Sharing)
+    }
+
+    /// L5
+    pub(crate) fn freshness(&self, node: NodeId) -> Freshness {
+        self.freshness.get(&node).copied().unwrap_or_default()
     }
 }
 

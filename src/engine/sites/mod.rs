@@ -4,14 +4,16 @@
 //! [`Comparison`] from those facts. It only orders healthy nodes, so a host that lacks a site still serves if no other one can.
 
 mod comparison;
+mod freshness;
 mod overview;
 mod update;
 
 pub(crate) use comparison::{Comparison, Lack};
+pub(crate) use freshness::Freshness;
 pub use overview::SiteOverview;
 
 use comparison::Scope;
-use haclusterd_proto::sites::{FileVersions, MAX_DIGESTS, SiteReport, Survey};
+use haclusterd_proto::sites::{FileVersions, MAX_DIGESTS, Sharing, SiteReport, Survey};
 use haclusterd_proto::{Incarnation, NodeId, VipId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -47,6 +49,8 @@ pub(crate) struct Sites {
     published: Option<Arc<SiteReport>>,
     /// The daemon has begun to report this host's sites.
     is_listed: bool,
+    /// See [`Scope::knows_sharing`].
+    knows_sharing: bool,
     of_others: BTreeMap<NodeId, Arc<SiteReport>>,
     /// The owner of each VIP, or else its last one.
     owners: BTreeMap<VipId, NodeId>,
@@ -115,6 +119,11 @@ impl Sites {
     /// Handles [`Input::Files`](crate::Input::Files).
     pub(crate) fn note_files(&mut self, versions: FileVersions) {
         self.change_own(|own| own.files = versions);
+    }
+
+    /// Handles [`Input::Sharing`](crate::Input::Sharing).
+    pub(crate) fn note_sharing(&mut self, sharing: Option<Sharing>) {
+        self.change_own(|own| own.sharing = sharing);
     }
 
     /// Handles `clear-failures` (L6).

@@ -55,6 +55,17 @@ impl SiteOverview {
         })
     }
 
+    /// L6: the name of the first host that the node is behind. Hosts that share files with it do not count, because the daemon
+    /// reports their differences.
+    pub(crate) fn reported_ahead(&self, node: NodeId) -> Option<&str> {
+        let ahead = &self.member(node)?.behind;
+        let is_reported = |other: &&Host| {
+            ahead.contains(&other.name)
+                && self.comparisons.iter().any(|it| it.is_reported_behind(node, other.node))
+        };
+        self.hosts.iter().find(is_reported).map(|other| other.name.as_str())
+    }
+
     /// What the node lacks for any VIP.
     fn lacks(&self, node: NodeId) -> BTreeMap<(&str, u16), SiteState> {
         let all = self.comparisons.iter().flat_map(|comparison| comparison.lacks(node));

@@ -7,7 +7,7 @@ use crate::time::Instant;
 use crate::view::View;
 use crate::{Action, Engine};
 use haclusterd_proto::sites::{Inheritance, SiteReport};
-use haclusterd_proto::{NodeId, VipId};
+use haclusterd_proto::{Level, NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -46,9 +46,15 @@ impl Engine {
         if !view.node.listening.is_in_force {
             vips.clear();
         }
+        let knows_sharing = view.other_members().all(|node| view.of(node).has_level(Level::FILES));
+        let has_new_level = std::mem::replace(&mut sites.knows_sharing, knows_sharing) != knows_sharing;
         let changed = sites.compare(&vips, sites.hosts(&view));
 
         self.vips.mark(changed);
+        if has_new_level {
+            self.vips.mark_all();
+            self.outbox.due.state_changed();
+        }
         if !sites.published.as_ref().is_some_and(|published| Arc::ptr_eq(published, &sites.own)) {
             sites.published = Some(sites.own.clone());
             self.outbox.push(Action::PublishSites(sites.own.clone()));
@@ -132,10 +138,10 @@ impl Sites {
 
         let (mut by_scope, mut by_vip) = (BTreeMap::new(), BTreeMap::new());
         for vip in vips {
-            let comparison =
-                by_scope.entry(self.scope(vip, &named_ips, &hosts)).or_insert_with_key(|scope| {
-                    known.get(scope).cloned().unwrap_or_else(|| Comparison::new(scope, &hosts).map(Arc::new))
-                });
+            let scope = self.scope(vip, &named_ips, &hosts);
+            let comparison = by_scope.entry(scope).or_insert_with_key(|scope| {
+                known.get(scope).cloned().unwrap_or_else(|| Comparison::new(scope, &hosts).map(Arc::new))
+            });
             by_vip.extend(comparison.clone().map(|comparison| (vip.id, comparison)));
         }
 
@@ -163,6 +169,7 @@ impl Sites {
             ports: vip.ports.candidates.clone(),
             are_ports_written: vip.ports.are_written,
             only: vip.only.clone(),
+            knows_sharing: self.knows_sharing,
             owner,
             inheritance: hosts
                 .iter()

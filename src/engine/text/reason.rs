@@ -204,8 +204,9 @@ pub(crate) enum OwnerReason {
     RivalLacksPort(u8, String),
     #[error("priority {0}; {1} lacks more of its sites")]
     RivalLacksSites(u8, String),
-    #[error("priority {0}; the configuration of nginx on {1} is behind")]
-    RivalBehind(u8, String),
+    /// The text names the rival, and says why its files rank lower.
+    #[error("priority {0}; {1}")]
+    RivalFiles(u8, String),
     #[error("priority {0}; {1} has priority {2}, but cannot take it over now")]
     RivalNotReady(u8, String, u8),
     #[error("too few voters are in contact with this node")]

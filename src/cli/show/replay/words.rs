@@ -142,6 +142,7 @@ impl Names {
                 "the sites of nginx cannot be listed".into()
             }
             Input::Files(_) => "the versions of the shared files".into(),
+            Input::Sharing(_) => "the state of the shared files".into(),
             Input::Sites(node, _) => format!("the sites of {}", self.node(*node)),
             Input::Prepare(_) => "told to test the next owners".into(),
             Input::Sockets(sockets) => {

@@ -67,7 +67,7 @@ impl<'a> Fitness<'a> {
             cloud_refuses: self.cloud.obstacle(node, self.view).is_some(),
             lacks: self.view.of(node).lacks(self.config.id).count(),
             lacks_sites: self.lacking_sites(node).len(),
-            is_behind: self.sites().is_some_and(|sites| sites.ranks_as_behind(node)),
+            files: self.sites().map(|sites| sites.freshness(node)).unwrap_or_default(),
         }
     }
 

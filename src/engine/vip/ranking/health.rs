@@ -1,6 +1,7 @@
 //! One account of how well a node would serve a VIP. All that the ranking says about health follows from it.
 
 use super::fitness::Severity;
+use crate::sites::Freshness;
 use crate::text::reason::Blockage;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::Standing;
@@ -21,8 +22,8 @@ pub(crate) struct Health {
     pub lacks: usize,
     /// L2: the number of the VIP's sites that its nginx would not serve.
     pub lacks_sites: usize,
-    /// L5: the owner has replaced its configuration of nginx with another one.
-    pub is_behind: bool,
+    /// L5: how its files compare with the owner's.
+    pub files: Freshness,
 }
 
 impl Default for Health {
@@ -35,7 +36,7 @@ impl Default for Health {
             cloud_refuses: false,
             lacks: 0,
             lacks_sites: 0,
-            is_behind: false,
+            files: Freshness::Current,
         }
     }
 }
@@ -85,7 +86,7 @@ impl Health {
     /// The same without hold-down, lacks and an old configuration, and without a failure that still lets the node serve.
     pub(super) fn excused(mut self) -> Health {
         self.standing.is_held_down = false;
-        (self.lacks, self.lacks_sites, self.is_behind) = (0, 0, false);
+        (self.lacks, self.lacks_sites, self.files) = (0, 0, Freshness::Current);
         if self.group() == Service::Impaired {
             self.of_standing = None;
             self.blockage = None;

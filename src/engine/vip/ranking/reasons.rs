@@ -172,8 +172,8 @@ impl Ranking {
             OwnerReason::RivalLacksPort(priority, name)
         } else if best.health.lacks_sites > own.health.lacks_sites {
             OwnerReason::RivalLacksSites(priority, name)
-        } else if best.health.is_behind && !own.health.is_behind {
-            OwnerReason::RivalBehind(priority, name)
+        } else if best.health.files.penalty() > own.health.files.penalty() {
+            OwnerReason::RivalFiles(priority, best.health.files.reason(&name))
         } else if is_healthy && let Some(reason) = preference_reason(own, best, fitness) {
             reason
         } else if best.priority() > priority || !is_healthy {

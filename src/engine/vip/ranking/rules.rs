@@ -34,10 +34,7 @@ const RULES: &[Rule] = &[
         penalty: |it, _| it.health.lacks_sites as u64,
         reason: |_| "it lacks more of the VIP's sites".into(),
     },
-    Rule {
-        penalty: |it, _| it.health.is_behind.into(),
-        reason: |_| "its configuration of nginx is behind".into(),
-    },
+    Rule { penalty: |it, _| it.health.files.penalty(), reason: |it| it.health.files.reason("it") },
     Rule {
         penalty: |it, _| (!it.keeps_vip).into(),
         reason: |_| "the owner keeps the VIP (preempt = false)".into(),
