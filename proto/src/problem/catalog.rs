@@ -332,8 +332,8 @@ catalog! {
         subject: node;
         text: "{node} is behind: its nginx has a configuration that {ahead} has replaced";
         fix: format!(
-            "on {ahead}, run `haclusterd files push`, or copy nginx's files to {node} and there run `{RELOAD_NGINX}`; if they are \
-             meant to differ: haclusterd clear-failures {ahead}"
+            "compare nginx's files on {node} and {ahead}, copy the right ones to the other host, and there run `{RELOAD_NGINX}`; \
+             what is meant to differ belongs in nginx's `local/`; to accept the difference: haclusterd clear-failures {ahead}"
         );
     }
     /// `time`: when the first of these certificates ends.
@@ -753,8 +753,8 @@ fn clear_failures(node: &str) -> String {
 
 fn copy_sites(node: &str) -> String {
     format!(
-        "compare the hosts with `haclusterd sites`, copy the files to {node}, and there run `{RELOAD_NGINX}`; add a site that belongs \
-         to one host to `host_sites` of the check of nginx"
+        "compare the hosts with `haclusterd sites`, and shared files with `haclusterd files diff`; copy the right files to {node}, and \
+         there run `{RELOAD_NGINX}`; add a site that belongs to one host to `host_sites` of the check of nginx"
     )
 }
 
