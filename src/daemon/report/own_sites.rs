@@ -19,6 +19,10 @@ pub(in crate::daemon) struct OwnSites {
     found: Vec<Arc<Found>>,
     ips: BTreeSet<IpAddr>,
     survey: Arc<Survey>,
+    /// The survey has the sites in `local/`.
+    lists_local: bool,
+    /// A connected member runs 0.7.0 or earlier. It lists its sites in `local/`, so this host would lack them if it left its own out.
+    must_list_local: bool,
     /// The progress in the last [`Listing`]. `None`: there was none.
     progress: Option<Progress>,
     /// Why nginx's files fail their test. All hosts get it, so it quotes nothing from them.
@@ -35,8 +39,11 @@ impl OwnSites {
 
         let mut is_new =
             !found.iter().map(Arc::as_ptr).eq(self.found.iter().map(Arc::as_ptr)) || ips != self.ips;
+        is_new |= self.lists_local != self.must_list_local;
         if is_new {
-            self.survey = Arc::new(Survey { sites: on_vips(&found, &ips), expired_until: None });
+            self.lists_local = self.must_list_local;
+            self.survey =
+                Arc::new(Survey { sites: on_vips(&found, &ips, self.lists_local), expired_until: None });
             (self.found, self.ips) = (found, ips);
         }
 
@@ -59,6 +66,12 @@ impl OwnSites {
                 at: now,
             },
         })
+    }
+
+    /// Notes the members' levels, for the next [`OwnSites::update`].
+    pub(crate) fn on_snapshot(&mut self, snapshot: &Snapshot) {
+        let mut levels = snapshot.members.iter().filter_map(|member| member.level);
+        self.must_list_local = levels.any(|level| level < Level::FILES);
     }
 
     /// L3, L7. `now`: seconds since 1970.
@@ -93,12 +106,20 @@ impl OwnSites {
 }
 
 /// The sites at these addresses, or at all addresses of their families.
-fn on_vips(found: &[Arc<Found>], ips: &BTreeSet<IpAddr>) -> Sites {
+fn on_vips(found: &[Arc<Found>], ips: &BTreeSet<IpAddr>, with_local: bool) -> Sites {
     let is_on_vip = |ip: IpAddr| {
         ips.contains(&ip) || (ip.is_unspecified() && ips.iter().any(|vip| vip.is_ipv4() == ip.is_ipv4()))
     };
-    let all = found.iter().flat_map(|found| &found.sites).filter(|(socket, _)| is_on_vip(socket.ip()));
-    all.map(|(socket, names)| (*socket, names.clone())).collect()
+
+    let mut all = Sites::new();
+    for found in found {
+        for (socket, name, tls) in sites::each(&found.sites).filter(|(socket, ..)| is_on_vip(socket.ip())) {
+            if with_local || !found.local.contains(&(socket, name.to_owned())) {
+                all.entry(socket).or_default().insert(name.to_owned(), tls);
+            }
+        }
+    }
+    all
 }
 
 /// L3: a note for each node that lacks a site, until that is among the `problems`.
@@ -119,4 +140,22 @@ pub(super) fn notes(snapshot: &Snapshot, problems: &[Problem]) -> Vec<String> {
         }
     }
     notes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_sites_are_only_listed_for_an_earlier_release() {
+        let [shared, own] = ["0.0.0.0:80", "0.0.0.0:8080"].map(|socket| socket.parse().unwrap());
+        let sites = Sites::from([shared, own].map(|socket| (socket, [(String::new(), Tls::None)].into())));
+        let local = [(own, String::new())].into();
+        let found =
+            [Arc::new(Found { sites: sites.clone(), local, digest: 0, files: Vec::new(), workers: 0 })];
+        let ips = [IpAddr::from([192, 0, 2, 1])].into();
+
+        assert_eq!(on_vips(&found, &ips, true), sites);
+        assert!(on_vips(&found, &ips, false).into_keys().eq([shared]));
+    }
 }

@@ -287,6 +287,7 @@ impl Reports {
 
     /// Reports this node's `own` problems, and puts those of all nodes into the snapshot.
     pub(crate) fn summarize(&self, mut own: Vec<Problem>, snapshot: &mut Snapshot) {
+        locked(&self.own_sites).on_snapshot(snapshot);
         own.extend(locked(&self.own_sites).problems(snapshot, clock::wall()));
         self.file_kinds().correct(snapshot, &mut own);
         snapshot.cluster.nodes_with_only_weights = self.nodes_with_only_weights(snapshot);

@@ -50,6 +50,8 @@ pub(crate) enum Progress {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Found {
     pub sites: Sites,
+    /// Those of `sites` that belong to the host, by address and name.
+    pub local: HashSet<(SocketAddr, String)>,
     pub digest: u64,
     /// The files that nginx has loaded, except those that belong to the host, each with a hash of its text.
     pub files: Vec<(PathBuf, u64)>,
@@ -143,7 +145,6 @@ impl Loaded {
             .collect();
         let sockets = listeners.iter().map(|listener| listener.address);
         sites.extend(sockets.filter(|socket| !local_sockets.contains(socket)).map(Site::of_socket));
-        sites.retain(|site| !site.is_local);
         sites.retain(|Site { name, address, .. }| {
             !host_sites.iter().any(|it| it.matches(name) || it.matches(&sites::label(name, address.port())))
         });
@@ -158,6 +159,18 @@ impl Loaded {
         let started = workers.iter().filter_map(|pid| Some(processes::stat(*pid)?.started));
         let workers = (u64::from(master) << 40) ^ started.max().unwrap_or_default();
         Loaded { sites, for_both_families, certificates, workers }
+    }
+
+    /// See [`Found::local`].
+    fn local(&self) -> HashSet<(SocketAddr, String)> {
+        let mut local = HashSet::new();
+        for site in self.sites.iter().filter(|site| site.is_local) {
+            local.insert((site.address, site.name.clone()));
+            if self.for_both_families.contains(&site.address) {
+                local.insert((any_ipv4(site.address), site.name.clone()));
+            }
+        }
+        local
     }
 
     fn by_file(&self, site: &Site) -> Tls {
@@ -235,7 +248,13 @@ async fn run(
             let before = locked(&shared.sites).found.clone();
             let (sites, again) =
                 loaded.ask(&asked, before.as_ref().map_or(&Sites::new(), |it| &it.sites)).await;
-            let found = Arc::new(Found { sites, digest, files: files.clone(), workers: loaded.workers });
+            let found = Arc::new(Found {
+                sites,
+                local: loaded.local(),
+                digest,
+                files: files.clone(),
+                workers: loaded.workers,
+            });
             {
                 let mut facts = locked(&shared.sites);
                 facts.progress = Progress::Ended;
