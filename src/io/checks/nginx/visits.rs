@@ -14,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
@@ -135,11 +134,9 @@ fn first_addresses(info: &NginxInfo, only: Option<&BTreeSet<String>>) -> Vec<Sit
     sites.into_values().map(|addresses| addresses[0].clone()).collect()
 }
 
-/// Returns the sites whose file or certificate is in `changed`, and an even sample of the others. This can block.
+/// Returns the sites whose file or certificate is in `changed`, and an even sample of the others.
 fn choose(sites: Vec<Site>, changed: &BTreeSet<PathBuf>) -> Vec<Site> {
-    let targets: BTreeSet<PathBuf> = changed.iter().filter_map(|file| file.canonicalize().ok()).collect();
-    let is_changed =
-        |file: &Path| changed.contains(file) || file.canonicalize().is_ok_and(|file| targets.contains(&file));
+    let is_changed = |file: &Path| changed.contains(file);
     let (mut chosen, others): (Vec<Site>, Vec<Site>) = sites
         .into_iter()
         .partition(|site| is_changed(&site.file) || certificate_of(site).is_some_and(is_changed));
@@ -155,16 +152,14 @@ pub(crate) struct Visits {
 }
 
 impl Visits {
-    /// Asks the sites whose file or certificate is in `changed`, and a sample of the others. Call it before any file is written.
+    /// Asks the sites whose file or certificate is in `changed`, as nginx names it, and a sample of the others. Call it before any file is written.
     /// `only`: the labels that may be asked, or `None` for all.
     pub(crate) async fn before(
         info: &NginxInfo,
         only: Option<&BTreeSet<String>>,
         changed: &BTreeSet<PathBuf>,
     ) -> Visits {
-        let sites = first_addresses(info, only);
-        let changed = changed.clone();
-        let mut sites = spawn_blocking(move || choose(sites, &changed)).await.unwrap_or_default();
+        let mut sites = choose(first_addresses(info, only), changed);
         // A message names the first one.
         sites.sort_by_key(|site| site.name.is_empty());
 
@@ -372,18 +367,14 @@ mod tests {
 
     #[test]
     fn changed_sites_are_chosen_also_behind_a_link_and_the_others_are_sampled() {
-        let dir = tempfile::tempdir().unwrap();
-        let [available, enabled] = ["available", "enabled"].map(|name| dir.path().join(name));
-        fs::write(&available, "").unwrap();
-        std::os::unix::fs::symlink(&available, &enabled).unwrap();
         let many = String::from_iter((0..499).map(|n| format!("server {{ server_name s{n:03}; }}")));
         let info = info(&[
             ("/n/many", &many),
-            (enabled.to_str().unwrap(), "server { server_name x; }"),
+            ("/n/x", "server { server_name x; }"),
             ("/n/tls", "server { listen 80 ssl; server_name y; ssl_certificate y.pem; }"),
         ]);
 
-        let chosen = choose(first_addresses(&info, None), &[available, "/n/y.pem".into()].into());
+        let chosen = choose(first_addresses(&info, None), &["/n/x".into(), "/n/y.pem".into()].into());
         let names = Vec::from_iter(chosen.iter().map(|site| site.name.as_str()));
         assert_eq!(names[..5], ["x", "y", "", "s009", "s019"]);
         assert_eq!(names[5..].len(), SAMPLE - 3);

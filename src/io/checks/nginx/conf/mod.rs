@@ -67,7 +67,7 @@ pub(crate) struct Outline {
     pub files: Vec<PathBuf>,
     /// A hash of each file's text, in the order of `files`.
     pub digests: Vec<u64>,
-    /// Those of `files` that belong to the host: they are in `local/` or `modules-enabled/`, beside the main file.
+    /// Those of `files` that belong to the host: they are in `local/` or `modules-enabled/`, beside the main file, or only such files include them.
     pub host_files: Vec<PathBuf>,
     /// The files of certificates and keys, except those with variables in their path.
     pub certificates: Vec<PathBuf>,
@@ -77,7 +77,7 @@ pub(crate) struct Outline {
 
 impl Outline {
     /// The files that do not belong to the host, with their digests.
-    pub(super) fn compared_files(&self) -> Vec<(PathBuf, u64)> {
+    pub(crate) fn compared_files(&self) -> Vec<(PathBuf, u64)> {
         let host_files: HashSet<&PathBuf> = self.host_files.iter().collect();
         let all = self.files.iter().cloned().zip(self.digests.iter().copied());
         all.filter(|(file, _)| !host_files.contains(file)).collect()
@@ -111,8 +111,9 @@ pub(crate) fn read(command: &[String], version: &str, dump: &str) -> Result<Ngin
     let defaults = BuildDefaults::read(version, &command_line)?;
     let dump = Dump::read(dump)?;
     let mut collected = Collected::default();
-    walk(&dump, &command_line.directives, |file, path, words| collected.take(&dump, file, path, words))?;
-    Ok(collected.finish(&defaults, &dump))
+    let of_host =
+        walk(&dump, &command_line.directives, |file, path, words| collected.take(&dump, file, path, words))?;
+    Ok(collected.finish(&defaults, &dump, &of_host))
 }
 
 /// Collects directives while the configuration is read.
@@ -166,7 +167,8 @@ impl Collected {
         }
     }
 
-    fn finish(self, defaults: &BuildDefaults, dump: &Dump) -> NginxInfo {
+    /// `of_host`: the files that only the host's own files include.
+    fn finish(self, defaults: &BuildDefaults, dump: &Dump, of_host: &[&str]) -> NginxInfo {
         let dir = dump.directory();
         let names = dump.files.iter().map(|file| file.name);
         let other_paths = self.certificates.iter().chain(&self.included_dirs);
@@ -175,7 +177,10 @@ impl Collected {
             digest: dump.digest(),
             files: names.clone().map(PathBuf::from).collect(),
             digests: dump.files.iter().map(dump::File::digest).collect(),
-            host_files: names.filter(|name| dump.is_host_file(name)).map(PathBuf::from).collect(),
+            host_files: names
+                .filter(|name| dump.is_host_file(name) || of_host.contains(name))
+                .map(PathBuf::from)
+                .collect(),
             certificates: unique(self.certificates.iter().map(|path| dir.join(path))),
             other_paths: unique(other_paths.map(|path| dir.join(path))),
         };

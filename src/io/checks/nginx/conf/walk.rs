@@ -2,6 +2,7 @@
 
 use super::dump::Dump;
 use super::lexer::{Lexer, Statement};
+use std::collections::BTreeMap;
 
 /// Maximum number of nested blocks, and of files that include one another.
 const MAX_DEPTH: usize = 32;
@@ -20,6 +21,8 @@ struct OpenFile<'a> {
     blocks: usize,
     /// Number of files that include this one, directly or indirectly.
     files: usize,
+    /// It belongs to the host, or one of those files does.
+    is_hosts: bool,
 }
 
 struct Walk<'a> {
@@ -30,24 +33,32 @@ struct Walk<'a> {
     path: Vec<String>,
     /// Work done so far.
     work: usize,
+    /// For each included file, whether it was always reached by way of one that belongs to the host.
+    is_only_hosts: BTreeMap<&'a str, bool>,
 }
 
 /// Calls `visit` for each directive, with its file, the names of the blocks around it, and its own words. `global`: the directives of
-/// `-g`, which come first.
-pub(super) fn walk(
-    dump: &Dump,
-    global: &str,
+/// `-g`, which come first. Returns the files that are only included by those which belong to the host.
+pub(super) fn walk<'a>(
+    dump: &'a Dump<'a>,
+    global: &'a str,
     visit: impl FnMut(&str, &[&str], &[&str]),
-) -> Result<(), String> {
-    let mut walk = Walk { dump, open: Vec::new(), path: Vec::new(), work: 0 };
+) -> Result<Vec<&'a str>, String> {
+    let mut walk = Walk { dump, open: Vec::new(), path: Vec::new(), work: 0, is_only_hosts: BTreeMap::new() };
     let main = &dump.files[0];
     for (name, text) in [(main.name, main.text), ("-g", global)] {
-        walk.open.push(OpenFile { name, lexer: Lexer::new(text), blocks: 0, files: 0 });
+        walk.open.push(OpenFile { name, lexer: Lexer::new(text), blocks: 0, files: 0, is_hosts: false });
     }
     walk.run(visit).map_err(|error| {
         let name = walk.open.last().map_or("", |file| file.name);
         format!("cannot read the configuration of nginx: {name}: {error}")
-    })
+    })?;
+    Ok(walk
+        .is_only_hosts
+        .into_iter()
+        .filter(|(_, is_only_hosts)| *is_only_hosts)
+        .map(|(name, _)| name)
+        .collect())
 }
 
 impl Walk<'_> {
@@ -131,10 +142,13 @@ impl Walk<'_> {
         }
         let (numbers, compared) = self.dump.included(name);
         self.add_work((1 + compared) * WORK_PER_FILE)?;
+        let is_in_hosts = self.open.last().is_some_and(|file| file.is_hosts);
         for number in numbers.into_iter().rev() {
             let file = &self.dump.files[number];
             let lexer = Lexer::new(file.text);
-            self.open.push(OpenFile { name: file.name, lexer, blocks: self.path.len(), files });
+            let is_hosts = is_in_hosts || self.dump.is_host_file(file.name);
+            *self.is_only_hosts.entry(file.name).or_insert(true) &= is_in_hosts;
+            self.open.push(OpenFile { name: file.name, lexer, blocks: self.path.len(), files, is_hosts });
         }
         Ok(())
     }
@@ -143,6 +157,19 @@ impl Walk<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_that_only_local_files_include_is_returned() {
+        let files = [
+            ("main", "include local/a; include both;"),
+            ("local/a", "include only; include both;"),
+            ("only", ""),
+            ("both", ""),
+        ];
+        let text =
+            String::from_iter(files.map(|(name, text)| format!("# configuration file /n/{name}:\n{text}\n")));
+        assert_eq!(walk(&Dump::read(&text).unwrap(), "", |_, _, _| {}).unwrap(), ["/n/only"]);
+    }
 
     /// Returns each directive as `BLOCKS:WORDS`.
     fn visited(text: &str, global: &str) -> Result<Vec<String>, String> {
