@@ -39,7 +39,7 @@ test-user: ## Run cargo's tests as an ordinary user (root)
 test-vm: vm-kernel ## Count milliseconds in virtual time, and test IPVS and VRF; builds a kernel once (root)
 	tests/run.sh --vm
 
-test-long: sim model vm-kernel ## Run large sizes and long random runs (root)
+test-long: sim stories model vm-kernel ## Run large sizes and long random runs (root)
 	tests/run.sh --long
 	tests/run.sh --long --vm
 
@@ -64,11 +64,15 @@ lint: ## Check the formatting, scripts, dependencies and links, and run clippy
 
 # Parts of `make test` and `make test-more`. To run a single test: tests/run.sh PATTERN
 unit: ## Run the tests of single files and adapters (root)
-	tests/run.sh '^(haclusterd|haclusterd_engine|haclusterd_journal|haclusterd_proto|keepalived_conf|vipclient|conformance|integration) '
+	tests/run.sh '^(haclusterd|haclusterd_engine|haclusterd_files|haclusterd_journal|haclusterd_proto|keepalived_conf|vipclient|conformance|integration) '
 
 # Tests the engine with random sequences of events. SEEDS: their number. SIM_SEED: runs only this one, and prints its log.
 sim: ## Simulate 1,000 random sequences of events
 	SIM_SEEDS=$(or $(SEEDS),1000) tests/run.sh -v '^sim '
+
+# SEEDS: the number of stories. STORY_SEED: tells only this one, and prints it.
+stories: ## Tell 1,000 random stories about shared files
+	STORIES=$(or $(SEEDS),1000) $(CARGO) test --locked -p haclusterd-files --test stories -- --nocapture
 
 # Tests the ownership protocol with every sequence of events, up to MODEL_STATES states, and without each of its rules.
 model: ## Check the ownership protocol with a model

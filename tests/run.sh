@@ -66,7 +66,7 @@ else
 fi
 
 # Test programs, from fast to slow.
-suites=(haclusterd_proto haclusterd_engine haclusterd_journal keepalived_conf conformance vipclient haclusterd integration model sim lab)
+suites=(haclusterd_proto haclusterd_engine haclusterd_files haclusterd_journal keepalived_conf conformance vipclient haclusterd integration stories model sim lab)
 target=$(cargo metadata --format-version 1 --no-deps --locked | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 export logs=$target/tests
 rm -rf "$logs"
@@ -151,7 +151,7 @@ run() {
     local program=$1 suite=$2 test=$3 log="$logs/$2 $3" start=$EPOCHREALTIME verdict=ok
     case $suite in
         # jemalloc halves the run time of the model. These may have to wait until all others have ended.
-        model | sim) set -- 0 nice env LD_PRELOAD=$allocator; limit=$((3 * limit)) ;;
+        stories | model | sim) set -- 0 nice env LD_PRELOAD=$allocator; limit=$((3 * limit)) ;;
         # These mostly wait, and must not be late. So they come before computations, virtual machines and other programs.
         *) set -- -10 ;;
     esac
@@ -202,8 +202,8 @@ run_all() {
         { cat "$logs/cases"; awk '!/ lab /' "$logs/queue"; } | run_parallel $cores
     else
         # Computations use the processor time that the others leave.
-        awk '/ (model|sim) /' "$logs/queue" | tac | timed 'model and sim, beside the other tests' run_parallel $cores &
-        awk '!/ (model|sim|lab) /' "$logs/queue" | timed 'unit and integration tests' run_parallel $((3 * cores))
+        awk '/ (stories|model|sim) /' "$logs/queue" | tac | timed 'model and sim, beside the other tests' run_parallel $cores &
+        awk '!/ (stories|model|sim|lab) /' "$logs/queue" | timed 'unit and integration tests' run_parallel $((3 * cores))
         # These mostly wait.
         timed lab run_parallel $((8 * cores)) <"$logs/cases"
         wait

@@ -120,6 +120,7 @@ impl Request {
         let flag = |is_set: bool, flag| if is_set { flag } else { "" };
         Some(match self {
             Request::Files(FilesRequest::Push(options)) => options.command(),
+            Request::Files(FilesRequest::Restore(options)) => options.command(),
             Request::Snapshot
             | Request::Files(_)
             | Request::Forecast { .. }

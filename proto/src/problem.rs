@@ -114,6 +114,12 @@ impl Problem {
         self.code == Problem::from(ProblemKind::StateUnwritable { node: "", error: "" }).code
     }
 
+    /// Whether this is [`ProblemKind::FilesEdited`].
+    #[must_use]
+    pub fn is_about_edits(&self) -> bool {
+        self.code == Problem::from(ProblemKind::FilesEdited { node: "", files: "", is_live: false }).code
+    }
+
     /// Whether it names a site that its subject would not serve, or soon will not.
     #[must_use]
     pub fn is_about_sites(&self) -> bool {

@@ -484,7 +484,7 @@ fn start_again() -> String {
 
 fn prepare_nginx(paths: &Paths) -> u8 {
     let _flush = log::start(log::LogFormat::default());
-    if let Err(error) = crate::io::files::store::recover(&paths.state_dir) {
+    if let Err(error) = crate::io::files::disk::HostDisk::new(&paths.state_dir).recover() {
         tracing::error!("cannot take back an interrupted change of the shared files: {error}");
     }
 

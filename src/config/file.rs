@@ -102,7 +102,10 @@ fn with_files(text: &str, files: &Files) -> Result<String, toml_edit::TomlError>
 
     let mut document: DocumentMut = text.parse()?;
     let table = document.entry("files").or_insert(toml_edit::table());
-    table["paths"] = value(Array::from_iter(files.paths.iter().map(|path| path.display().to_string())));
+    table["paths"] = value(Array::from_iter(files.scope.paths.iter().map(|path| path.display().to_string())));
+    if !files.scope.ignore.is_empty() && table.get("ignore").is_none() {
+        table["ignore"] = value(Array::from_iter(files.scope.ignore.iter().map(glob::Pattern::as_str)));
+    }
     table["trusted"] = value(trusted);
     Ok(document.to_string())
 }

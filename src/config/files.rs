@@ -1,6 +1,6 @@
 //! `[files]`: what this host shares with the hosts that it trusts.
 
-use std::path::PathBuf;
+use haclusterd_files::scope::Scope;
 
 /// The paths that `files trust` chooses.
 pub(crate) const NGINX_PATH: &str = "/etc/nginx";
@@ -8,8 +8,7 @@ pub(crate) const CERTBOT_PATH: &str = "/etc/letsencrypt";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
-    /// Directories, none of which contains another one.
-    pub paths: Vec<PathBuf>,
+    pub scope: Scope,
     pub trusted: Vec<Trusted>,
 }
 

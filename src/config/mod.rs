@@ -46,12 +46,12 @@ pub(crate) use keepalived::source::Membership;
 pub use keepalived::source::Source;
 pub(crate) use node::{Node, Seed};
 pub(crate) use parse::key;
-pub(crate) use parse::shared_path;
 pub(crate) use parse::url::check_url;
 pub(crate) use parse::values::profiles;
 pub(crate) use parse::values::{
     as_typed, forget_after, interface, name, node_address, priority, vip_address,
 };
+pub(crate) use parse::{ignore_pattern, shared_path};
 pub(crate) use placement::Placement;
 pub(crate) use routing::{Action, Hop, Position, Preference, Route, RouteKind, Rule};
 pub(crate) use settings::for_node::{cluster_and_vips, counterparts, is_readable};

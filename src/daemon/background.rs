@@ -386,6 +386,7 @@ impl Background {
             Change::ApplySettings => return self.apply_own_change(answer),
             Change::ClearFailures => {
                 self.active.workers().checks().clear_failures();
+                self.files.clear_failures();
                 Ok(String::new())
             }
             Change::ShowSettings => requests::show(&self.node, &self.active.checker()),

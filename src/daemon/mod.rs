@@ -15,6 +15,7 @@
 //! | `renewals`, `lists` | renew addresses and routes; read kernel tables. Both may wait for the RTNL lock |
 //! | `clients` | watches new connections, while other nodes cannot connect to this owner |
 //! | `services` | IPVS, and the checks of real servers |
+//! | `files` | one for each push, conversation and round of the shared files |
 //! | `cloud` | calls to clouds |
 //! | `virtual-macs` | interfaces with a virtual MAC address |
 //! | `arp-ignore` | notes, changes and restores that setting |

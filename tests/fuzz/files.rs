@@ -81,11 +81,15 @@ pub fn nginx_dump(bytes: &[u8]) {
 
 /// Decodes a message of `haclusterd files`. No accepted name may lead outside of its path, not through a link either.
 pub fn shared_files(bytes: &[u8]) {
-    use crate::io::files::channel::Message;
-    use crate::io::files::tree::Kind;
+    use haclusterd_files::message::{Message, Reply, Request};
+    use haclusterd_files::tree::Kind;
     use std::path::Component;
 
-    let Ok(Message::Offer { trees, .. } | Message::Trees(trees)) = Message::decode(bytes) else { return };
+    let trees = match (Request::decode(bytes), Reply::decode(bytes)) {
+        (Ok(Request::Offer(offer)), _) => offer.trees,
+        (_, Ok(Reply::Outline(outline))) => vec![*outline],
+        _ => return,
+    };
     for list in trees.iter().map(|tree| &tree.list.0) {
         for name in list.keys().filter(|name| *name != ".").map(Path::new) {
             assert!(
@@ -122,9 +126,11 @@ pub mod seeds {
         });
         let version =
             json!({"history": [digest], "number": 1, "origin": 1, "tree": digest, "previous": null});
+        let outline = json!({"path": "/etc/nginx", "version": null, "list": list, "records": []});
         let messages = [
-            json!({"trees": [{"path": "/etc/nginx", "version": null, "list": list}]}),
-            json!({"ready": {"versions": {"/etc/nginx": version}, "sites": {"Ok": ["a:80"]}}}),
+            json!({"outline": outline}),
+            json!({"offer": {"trees": [outline], "overwrite": false, "force": false, "is_renewal": false, "foreign": []}}),
+            json!({"ready": {"versions": {"/etc/nginx": version}, "history": {}, "sites": ["a:80"]}}),
         ];
         messages.iter().map(|message| message.to_string().into_bytes()).collect()
     }

@@ -3,7 +3,7 @@
 //! - A file only imports from its own layer and the layers below it.
 //! - The folders of `src/io`, `src/cli`, the daemon and the engine, and the files of the daemon, import each other without circles.
 //! - The parts of `src/config` only import from those before them.
-//! - The engine uses no clock, socket, file or randomness.
+//! - The engine and the rules of `files` use no clock, socket, file or randomness.
 //! - Some crates, and the start of programs, are limited to one place.
 //! - The rules that `make mutants` breaks are in the engine.
 
@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The layer of each source file. The first matching prefix counts.
-const LAYERS: [(&str, u8); 12] = [
+const LAYERS: [(&str, u8); 13] = [
     ("src/build.rs", 5),
     ("src/release.rs", 0),
     ("src/main.rs", 5),
@@ -24,6 +24,7 @@ const LAYERS: [(&str, u8); 12] = [
     ("src/journal", 3),
     ("src/keepalived-conf", 0),
     ("src/engine", 2),
+    ("src/files", 2),
 ];
 
 /// The folders of `src/io`. Each only imports from those before it.
@@ -276,7 +277,7 @@ fn engine_does_no_io() {
         "async fn",
         "HashMap",
     ];
-    for (name, text) in read_sources("src/engine") {
+    for (name, text) in read_sources("src/engine").into_iter().chain(read_sources("src/files")) {
         for word in forbidden {
             assert!(!code(&text).contains(word), "{name} uses {word}");
         }

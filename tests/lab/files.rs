@@ -1,5 +1,9 @@
 //! `haclusterd files`, with real nginx. Each daemon sees its host's directory `shared` as [`PATH`].
 
+mod edits;
+mod lasting;
+mod outside;
+
 use crate::administration::until_reported;
 use crate::disk::Disk;
 use crate::lab::{Lab, answering_host};
@@ -31,7 +35,7 @@ pub fn prepare(node: &mut Node) {
     node.wrapper = ["unshare", "--mount", "sh", "-c", &mount, "sh"].map(str::to_owned).into();
 }
 
-fn write_site(node: &Node, directives: &str) {
+pub fn write_site(node: &Node, directives: &str) {
     fs::write(
         shared(node).join("a.site"),
         format!("server {{ listen 80; server_name a.test; {directives} }}\n"),
@@ -39,11 +43,11 @@ fn write_site(node: &Node, directives: &str) {
     .unwrap();
 }
 
-fn has(node: &Node, text: &str) -> bool {
+pub fn has(node: &Node, text: &str) -> bool {
     fs::read_to_string(shared(node).join("a.site")).unwrap().contains(text)
 }
 
-fn trust(node: &Node, names: &[&str]) {
+pub fn trust(node: &Node, names: &[&str]) {
     node.must(&[&["files", "trust", "--path", PATH], names].concat());
 }
 
@@ -57,12 +61,12 @@ pub fn sharing(hosts: usize) -> Lab {
 }
 
 /// What the host's nginx answers.
-fn served(lab: &Lab, host: usize) -> String {
+pub fn served(lab: &Lab, host: usize) -> String {
     answering_host(lab.net, IpAddr::from([10, 0, 0, 10 + host as u8])).unwrap_or_default()
 }
 
 #[track_caller]
-fn until_all_have(lab: &Lab, version: &str) {
+pub fn until_all_have(lab: &Lab, version: &str) {
     let has_it = |lab: &Lab, node: &Node| has(node, version) && served(lab, node.host) == version;
     lab.until(&format!("all hosts serve {version}"), |lab| lab.nodes.iter().all(|node| has_it(lab, node)));
 }
@@ -104,6 +108,7 @@ fn push_changes_the_backups_first_and_undo_takes_it_back() {
         assert_eq!(steps[2]["text"], "tested, reloaded, 1 site answers as before");
         assert_eq!([1, 2, 3].map(|host| served(&lab, host)), ["v2"; 3]);
         ends(&lab, 1, "events", 0, "lb2 pushed /mnt: 1 changed, 1 added");
+        ends(&lab, 3, "files history", 0, "root@lb2  a.site and 1 more");
         ends(&lab, 2, "events", 0, "haclusterd files push");
         ends(&lab, 1, "files push", 0, "/mnt: unchanged\nlb2  has these files already");
 
@@ -180,6 +185,7 @@ fn edit_in_another_path_that_fails_at_a_push_is_not_left_loaded() {
 
         fs::write(shared(&lab.nodes[1]).join("sites/edit"), "return 503;").unwrap();
         fs::create_dir(shared(&lab.nodes[0]).join("keys")).unwrap();
+        fs::write(shared(&lab.nodes[0]).join("keys/new"), "").unwrap();
         ends(&lab, 1, "files push /mnt/keys", 1, "lb2  *:80 now answers 503, before 200; restored");
         assert_eq!(served(&lab, 2), "v1");
         assert!(shared(&lab.nodes[1]).join("sites/edit").exists());
@@ -253,18 +259,12 @@ fn no_edit_is_lost_if_two_hosts_push_at_once() {
         let lab = sharing(3);
         write_site(&lab.nodes[0], "return 200 v2;");
         write_site(&lab.nodes[1], "return 200 v3;");
-        ends(&lab, 1, "files push", 1, "lb2  has edits of its own: /mnt/a.site");
+        ends(&lab, 1, "files push", 1, "lb2  has edited the same files: /mnt/a.site");
         assert!(has(&lab.nodes[2], "v1"));
 
         let pushes = [0, 1].map(|at| start_push(&lab.nodes[at], &["--overwrite"]));
         let outputs = pushes.map(|push| push.wait_with_output().unwrap());
-        if outputs.iter().all(|output| !output.status.success()) {
-            assert!(
-                outputs.iter().all(|output| said(output).contains("is busy with another push")),
-                "{outputs:?}"
-            );
-            lab.nodes[0].must(&["files", "push", "--overwrite"]);
-        }
+        assert!(outputs.iter().all(|output| output.status.success()), "{outputs:?}");
 
         let (winner, loser) = if has(&lab.nodes[2], "v2") { ("v2", "v3") } else { ("v3", "v2") };
         until_all_have(&lab, winner);
@@ -285,9 +285,18 @@ fn host_that_was_off_catches_up_before_it_gets_the_vip() {
 
         fs::write(key(&lab.nodes[0]), "edited").unwrap();
         lab.node(1).start();
-        until_reported(&lab, "lb1 cannot catch up with the files of lb2: it has edits of its own: /mnt/key");
+        until_reported(
+            &lab,
+            "lb1 cannot catch up with the files of lb2: it has edited the same files: /mnt/key",
+        );
         ends(&lab, 1, "sites", 0, "lb1 is behind lb2, lb3");
-        ends(&lab, 1, "files push", 1, "lb2  has a version of /mnt that the other host lacks: /mnt/key");
+        ends(
+            &lab,
+            1,
+            "files push",
+            1,
+            "a push that this host has missed has changed the same files: /mnt/key",
+        );
         assert_eq!(lab.vip_status(1)["owner"], "lb2");
 
         lab.node(1).stop();
@@ -396,7 +405,7 @@ fn full_disk_and_unknown_owner_change_nothing() {
 /// What lb1 answers if this host, whose daemon is stopped, asks for its files. Empty: nothing.
 fn answer_to(lab: &Lab, host: usize) -> String {
     let (state, address) = (lab.nodes[host - 1].state(), format!("10.0.0.{}:7946", 10 + host));
-    let request = r#"{"fetch":{"paths":["/mnt"],"from_disk":true}}"#;
+    let request = r#"{"fetch":{"path":"/mnt","source":"disk"}}"#;
     let ask = move || {
         hostile::member::converse(
             &state,

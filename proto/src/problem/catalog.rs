@@ -352,14 +352,60 @@ catalog! {
         text: "nginx's files on {node} fail their test, so it may not start again: {error}";
         fix: format!("on {node}, repair them until `nginx -t` passes");
     }
-    /// The node has edits of its own, has never had a push, or the later files fail their test there.
-    FilesOutdated { node: &'a str, ahead: &'a str, why: &'a str } = "files_outdated", Subject after 5000 ms {
+    /// The node has edited the same files, has never had a push, or the later files fail their test there.
+    FilesOutdated { node: &'a str, ahead: &'a str, why: &'a str, restore: &'a str } = "files_outdated", Subject after 5000 ms {
         subject: node;
         text: "{node} cannot catch up with the files of {ahead}: {why}";
+        fix: format!("on {node}, compare them with `haclusterd files diff {ahead}`; then `{restore}` gives {node} the pushed files");
+    }
+    /// Within the delay, an operator usually pushes. `is_live`: clients get these edits, and they remove no file.
+    FilesEdited { node: &'a str, files: &'a str, is_live: bool } = "files_edited", Subject after 600_000 ms {
+        subject: node;
+        text: "{node} has edits that the other hosts lack: {files}";
         fix: format!(
-            "on {node}, compare them with `haclusterd files diff {ahead}`; then run `haclusterd files push --overwrite` on the host \
-             with the right files"
+            "on {node}, look at them with `haclusterd files diff`; then {}",
+            if is_live {
+                "`haclusterd files push` sends them, or `haclusterd files restore` drops them"
+            } else {
+                "`haclusterd files restore` drops them, or `haclusterd files push` sends them"
+            }
         );
+    }
+    FilesUnpushed { node: &'a str, other: &'a str, path: &'a Path } = "files_edited", Subject after 600_000 ms {
+        subject: node;
+        text: "{} differs between {node} and {other}, and was never pushed", path.display();
+        fix: choose_files(node, other);
+    }
+    FilesForked { node: &'a str, other: &'a str, path: &'a Path } = "files_forked", Subject after 5000 ms {
+        subject: node;
+        text: "{node} and {other} have got different pushes of {}", path.display();
+        fix: choose_files(node, other);
+    }
+    FilesNotLoaded { node: &'a str, other: &'a str } = "files_not_loaded", Subject after 600_000 ms {
+        subject: node;
+        text: "{node} and {other} have the same shared files, but their nginx has loaded different configurations";
+        fix: format!("on {node}, run `haclusterd files push`, which loads the files on all hosts, and names others that differ");
+    }
+    /// Within the delay, an operator usually configures all hosts.
+    FilesOtherPaths { node: &'a str, other: &'a str, paths: &'a str } = "files_other_paths", Subject after 120_000 ms {
+        subject: node;
+        each: other;
+        text: "{node} shares {paths}, but {other} does not";
+        fix: "repeat `haclusterd files trust` with the same list of --path on all hosts".to_owned();
+    }
+    FilesOneWay { node: &'a str, other: &'a str } = "files_one_way", Subject after 120_000 ms {
+        subject: node;
+        each: other;
+        text: "{node} trusts {other} with its files, but {other} does not trust {node}";
+        fix: format!(
+            "on {other}, run `haclusterd files trust {node}`; if they are meant to share nothing, delete {other} from files.trusted \
+             on {node}, or run `haclusterd clear-failures {node}`"
+        );
+    }
+    RenewalUnsent { node: &'a str, others: &'a str } = "renewal_unsent", Subject {
+        subject: node;
+        text: "the certificates that {node} has renewed have not reached {others}";
+        fix: format!("on {node}, run `haclusterd files push /etc/letsencrypt`, which sends them or says why it cannot");
     }
     /// That follows `haclusterd rotate-key`, or the replacement of a host. A voter that an attacker controls can cause it too.
     FilesKeyChanged { node: &'a str, other: &'a str } = "files_key_changed", Subject after 5000 ms {
@@ -749,6 +795,13 @@ const DIFFERS: &str = "has other VIPs or timers than this node";
 
 fn clear_failures(node: &str) -> String {
     format!("once repaired, run `haclusterd clear-failures {node}`")
+}
+
+fn choose_files(node: &str, other: &str) -> String {
+    format!(
+        "on {node}, compare them with `haclusterd files diff {other}`; then run `haclusterd files push --overwrite` on the host with \
+         the right files"
+    )
 }
 
 fn copy_sites(node: &str) -> String {

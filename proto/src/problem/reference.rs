@@ -24,6 +24,7 @@ impl Placeholder for &str {
         match field {
             "start" => "systemctl start haclusterd",
             "remove" => "haclusterd remove NODE",
+            "restore" => "haclusterd files restore FILES",
             "auto" => "haclusterd voter auto",
             "recover" => recover_command(&[], "NODE").leak(),
             "in_standby" | "next" => "NODE",

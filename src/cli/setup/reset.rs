@@ -10,6 +10,7 @@ use crate::io::checks;
 use crate::io::cluster::identity::Identity;
 use crate::io::cluster::identity::store::StateDir;
 use crate::io::cluster::{saved_state, state};
+use crate::io::files::disk::{HostDisk, STORE};
 use haclusterd_proto::control::{Request, Snapshot};
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
@@ -92,6 +93,7 @@ fn members(dir: &Path) -> Option<(String, Vec<String>)> {
 
 /// Copies the files, lets a daemon leave its cluster, and removes the files. Returns the directory of the copy.
 fn reset(files: &[PathBuf], daemon: Option<&Snapshot>, paths: &Paths) -> Result<PathBuf, u8> {
+    let shares_files = paths.load().is_ok_and(|config| config.files.is_some());
     let copy =
         copy(files, &paths.state_dir).map_err(|error| fail(&format!("nothing was removed: {error}")))?;
     if let Some(snapshot) = daemon {
@@ -124,7 +126,26 @@ fn reset(files: &[PathBuf], daemon: Option<&Snapshot>, paths: &Paths) -> Result<
         }
     }
     failure::forget(&paths.socket);
+    forget_shared_files(&paths.state_dir, &copy, shares_files);
     Ok(copy)
+}
+
+/// Moves the versions of the shared files into the copy, and removes certbot's hook. The files themselves stay.
+fn forget_shared_files(state_dir: &Path, copy: &Path, has_hook: bool) {
+    let store = state_dir.join(STORE);
+    let moved =
+        HostDisk::new(state_dir).recover().and_then(|()| match fs::rename(&store, copy.join(STORE)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(format!("cannot move {}: {error}", store.display()))
+            }
+            _ => Ok(()),
+        });
+    if let Err(why) = moved {
+        print::error(&format!("warning: {why}"));
+    }
+    if has_hook {
+        let _ = crate::cli::change::files::prepare_certbot(None);
+    }
 }
 
 /// Copies the files to a new directory. It is inside the state directory, which is private, and may be a volume.

@@ -4,6 +4,8 @@ use super::section::Section;
 use super::{key, values};
 use crate::config::error::{Fault, Problems};
 use crate::config::files::{Files, Trusted};
+use glob::Pattern;
+use haclusterd_files::scope::Scope;
 use haclusterd_proto::files::MAX_PATHS;
 use haclusterd_proto::key::PublicKey;
 use std::path::{Component, PathBuf};
@@ -23,9 +25,10 @@ pub(in crate::config) fn read(file: &mut Section<'_>, problems: &mut Problems<'_
         }
     }
 
+    let ignore = section.read(problems, key::files::IGNORE).unwrap_or_default();
     let trusted = section.require(problems, key::files::TRUSTED);
     section.report_unknown_keys(problems);
-    Some(Files { paths, trusted: trusted? })
+    Some(Files { scope: Scope { paths, ignore }, trusted: trusted? })
 }
 
 /// Parses a directory. Hosts compare it as a text, so `/etc/nginx/` becomes `/etc/nginx`.
@@ -35,6 +38,20 @@ pub(crate) fn path(text: &str) -> Result<PathBuf, Fault> {
         return Err(Fault::expected("a directory below /, without `..`", text));
     }
     Ok(path.components().collect())
+}
+
+/// Parses a pattern of `files.ignore`.
+pub(crate) fn pattern(text: &str) -> Result<Pattern, Fault> {
+    let pattern = text.trim_end_matches('/');
+    if pattern.is_empty() || (pattern.contains('/') && !pattern.starts_with('/')) {
+        return Err(Fault::expected(
+            "an absolute path such as /srv/www/uploads, or a name such as *.bak",
+            text,
+        ));
+    }
+    Pattern::new(pattern).map_err(|error| {
+        Fault::new(format!("{text:?}: {}", error.msg), "write [*] for an asterisk, and [[] for a bracket")
+    })
 }
 
 pub(super) fn trusted(text: &str) -> Result<Trusted, Fault> {
@@ -60,7 +77,7 @@ mod tests {
 
     #[test]
     fn paths_have_a_default_and_one_spelling() {
-        let paths = |keys| format!("{:?}", parse(keys).unwrap().files.unwrap().paths);
+        let paths = |keys| format!("{:?}", parse(keys).unwrap().files.unwrap().scope.paths);
         assert_eq!(paths("trusted = []"), r#"["/etc/nginx", "/etc/letsencrypt"]"#);
         assert_eq!(paths("trusted = []\npaths = '/etc//nginx/'"), r#"["/etc/nginx"]"#);
     }
@@ -75,6 +92,8 @@ mod tests {
             ("trusted = []\npaths = ['/']", "h.toml:6: files.paths: expected a directory below /"),
             ("trusted = []\npaths = ['/etc/../root']", "h.toml:6: files.paths: expected a directory below /"),
             ("trusted = []\npaths = ['/a/b', '/a']", "h.toml:6: files.paths: /a/b and /a overlap"),
+            ("trusted = []\nignore = ['conf.d/a']", "h.toml:6: files.ignore: expected an absolute path"),
+            ("trusted = []\nignore = ['/a/[b']", "h.toml:6: files.ignore: \"/a/[b\": invalid range pattern"),
         ] {
             assert!(parse(keys).unwrap_err().contains(error), "{keys}: {:?}", parse(keys).err());
         }

@@ -25,7 +25,7 @@ mod webhook;
 
 use super::error::{ConfigError, Fault, Problems};
 use super::{Node, Vip, Web};
-pub(crate) use files::path as shared_path;
+pub(crate) use files::{path as shared_path, pattern as ignore_pattern};
 use haclusterd_proto::cloud::Cloud;
 use haclusterd_proto::cluster::{MAX_ADDRESSES, MAX_VIPS};
 use section::Section;

@@ -96,6 +96,12 @@ impl Directory {
         (self.me, self.my_second)
     }
 
+    /// Whether the cluster knows this node by that address.
+    pub(in crate::daemon) fn is_own(&self, ip: std::net::IpAddr) -> bool {
+        let (first, second) = self.own_addresses();
+        second.into_iter().chain([first]).any(|own| own.ip() == ip)
+    }
+
     pub(in crate::daemon) fn second_of(&self, node: NodeId) -> Option<SocketAddr> {
         locked(&self.seconds).get(&node).copied()
     }

@@ -1,17 +1,16 @@
-//! `haclusterd files`: hosts that trust each other share nginx's files.
+//! `haclusterd files`: connects the rules of the crate `haclusterd-files` with this daemon.
 //!
-//! * `push`: sends this host's files to all, and takes them back if they fail anywhere.
-//! * `receiver`: a host's side of a push. The pushing host is a receiver too.
-//! * `install`: writes, tests and loads a version, or restores the one before.
-//! * `catch_up`: fetches the versions that this host has missed. `reader`: answers that, and `files diff`.
+//! * `jobs`: runs the rules on threads. `worker` gives them the other hosts, and `nginx` this host's nginx.
+//! * `rounds`: compares the hosts every few seconds.
+//! * `conversations`: checks who is at the other end, and answers.
 //!
 //! The cluster's voters decide nothing here. Each conversation needs a connection whose key is a member's, and is in this host's own file.
 
-mod catch_up;
-mod install;
-mod push;
-mod reader;
-mod receiver;
+mod conversations;
+mod jobs;
+mod nginx;
+mod rounds;
+mod worker;
 
 use super::core::queues::ToCore;
 use super::handles::Handles;
@@ -22,36 +21,39 @@ use crate::config::files::Files;
 use crate::engine::Input;
 use crate::io::checks::nginx::Reloader;
 use crate::io::cluster::identity::random;
-use crate::io::cluster::quic::Conversation;
-use crate::io::files::channel::{Channel, Message};
-use crate::io::files::store::{self, Versions};
+use crate::io::files::places;
 use crate::io::locked;
-use crate::io::sys::patience;
-use haclusterd_proto::files::{FilesRequest, FilesResponse, PushOptions, PushReport};
-use haclusterd_proto::key::PublicKey;
-use haclusterd_proto::{Level, NodeId, Role};
+use haclusterd_files::host::Host;
+use haclusterd_files::watch::Memory;
+use haclusterd_files::{catch_up, diff, push, reader};
+use haclusterd_proto::document::Member;
+use haclusterd_proto::files::{FilesRequest, FilesResponse, PushReport};
+use haclusterd_proto::sites::Sharing;
+use haclusterd_proto::{Level, Role};
 use std::collections::VecDeque;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 /// Number of pushes whose reports are kept for their commands.
 const MAX_REPORTS: usize = 16;
-const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct SharedFiles {
     node: Arc<Handles>,
     status: Arc<Status>,
     reports: Arc<Reports>,
     settings: Mutex<Arc<Settings>>,
-    /// Held for a whole push, or for catching up.
-    turn: tokio::sync::Mutex<()>,
-    /// The versions that other hosts may fetch. One that a push could still take back is not among them.
-    published: Mutex<Versions>,
-    /// Wakes the task that catches up.
+    /// Held for a whole push, a restore or a round.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    memory: Mutex<Memory>,
+    /// Wakes the task of the rounds.
     news: Notify,
+    /// The operator has run `clear-failures` since the last round.
+    is_cleared: AtomicBool,
     pushes: Mutex<VecDeque<(u64, Arc<Mutex<PushReport>>)>>,
+    started: Instant,
 }
 
 struct Settings {
@@ -94,10 +96,12 @@ impl SharedFiles {
             status,
             reports,
             settings: Mutex::new(Arc::new(Settings::new(config))),
-            turn: tokio::sync::Mutex::default(),
-            published: Mutex::default(),
+            turn: Arc::default(),
+            memory: Mutex::default(),
             news: Notify::new(),
+            is_cleared: AtomicBool::new(false),
             pushes: Mutex::default(),
+            started: Instant::now(),
         }
     }
 
@@ -111,9 +115,15 @@ impl SharedFiles {
         self.news.notify_one();
     }
 
-    /// Takes back an interrupted change, and then keeps catching up.
+    /// Accepts the hosts that do not trust this one.
+    pub(super) fn clear_failures(&self) {
+        self.is_cleared.store(true, Ordering::Relaxed);
+        self.compare_soon();
+    }
+
+    /// Takes back an interrupted change, and then keeps comparing the hosts.
     pub(super) async fn run(self: Arc<Self>) {
-        catch_up::run(&self).await;
+        rounds::run(&self).await;
     }
 
     /// A line on what an operator must do after `rotate-key`. `None`: this host shares no files.
@@ -127,31 +137,29 @@ impl SharedFiles {
     pub(super) async fn answer(self: &Arc<Self>, request: FilesRequest) -> Result<FilesResponse, String> {
         match request {
             FilesRequest::Keys(names) => self.keys(&names).await.map(FilesResponse::Keys),
-            FilesRequest::Push(options) => self.start_push(options).map(FilesResponse::Started),
+            FilesRequest::Scope(names) => Ok(FilesResponse::Scope(self.scope_of_others(&names).await)),
+            FilesRequest::Reads => Ok(FilesResponse::Reads(self.reads().await)),
+            FilesRequest::Push(options) => self.start(move |host, report| push::run(host, &options, report)),
+            FilesRequest::Restore(options) => {
+                self.start(move |host, report| catch_up::restore(host, &options, report))
+            }
             FilesRequest::Progress(id) => {
                 let report =
                     locked(&self.pushes).iter().find(|it| it.0 == id).map(|it| locked(&it.1).clone());
-                let lost = "the daemon has restarted during the push: run the command again";
+                let lost = "the daemon has restarted meanwhile: run the command again";
                 report.map(FilesResponse::Progress).ok_or_else(|| lost.into())
             }
-            FilesRequest::Diff(node) => reader::diff(self, node).await.map(FilesResponse::Diff),
-        }
-    }
-
-    /// Answers a conversation that another member has begun.
-    pub(super) async fn serve(self: Arc<Self>, Conversation { key, send, receive }: Conversation) {
-        let mut channel = Channel::new(send, receive);
-        let result = async {
-            let sender = self.trusted_name(&key)?;
-            match channel.receive().await? {
-                Message::Begin => {
-                    receiver::serve(&self, &mut channel, receiver::Pusher::Other(&sender, &key)).await
-                }
-                request => Ok(reader::serve(&self, &mut channel, request).await?),
+            FilesRequest::History(paths) => {
+                self.files()?;
+                self.work(move |host, _| reader::history(host, &paths)).await?.map(FilesResponse::History)
             }
-        };
-        if let Err(failure) = result.await {
-            channel.send(&failure.into_message()).await;
+            FilesRequest::Diff(other) => {
+                self.files()?;
+                let other = other.filter(|name| *name != self.node.name);
+                self.work(move |host, _| diff::run(host, other.as_deref(), places::is_hidden))
+                    .await?
+                    .map(FilesResponse::Diff)
+            }
         }
     }
 
@@ -159,30 +167,43 @@ impl SharedFiles {
         self.check_possible()?;
         self.nginx().find().await?;
 
-        let document = &self.node.document.newest().document;
         let mut keys = vec![(self.node.name.clone(), self.node.identity.public_key().fingerprint())];
         for name in names.iter().filter(|name| **name != self.node.name) {
-            let member = document
-                .named(name)
-                .ok_or_else(|| format!("there is no member {name}; see `haclusterd members`"))?;
+            let member = self.member(name)?;
             if member.role == Role::Witness {
                 return Err(format!("{name} is a witness, which shares no files"));
             }
-            self.check_level(member.node(), name)?;
             keys.push((name.clone(), member.key.fingerprint()));
         }
         Ok(keys)
     }
 
-    fn start_push(self: &Arc<Self>, options: PushOptions) -> Result<u64, String> {
-        self.check_paths(&options.paths)?;
+    /// See [`FilesRequest::Reads`].
+    async fn reads(&self) -> Vec<PathBuf> {
+        let Ok(tested) = self.nginx().test().await else { return Vec::new() };
+        let outline = &tested.info.outline;
+        outline
+            .compared_files()
+            .into_iter()
+            .map(|(file, _)| file)
+            .chain(outline.certificates.clone())
+            .collect()
+    }
 
+    /// Begins a command that goes on even if its caller ends.
+    fn start(
+        self: &Arc<Self>,
+        command: impl FnOnce(&Host, &Mutex<PushReport>) + Send + 'static,
+    ) -> Result<FilesResponse, String> {
+        self.files()?;
         let (id, report) = (u32::from_le_bytes(random()).into(), Arc::<Mutex<PushReport>>::default());
+        let growing = report.clone();
+        self.spawn(move |host, _| command(host, &growing))?;
+
         let mut pushes = locked(&self.pushes);
         pushes.truncate(MAX_REPORTS - 1);
-        pushes.push_front((id, report.clone()));
-        tokio::spawn(push::run(self.clone(), options, report));
-        Ok(id)
+        pushes.push_front((id, report));
+        Ok(FilesResponse::Started(id))
     }
 
     fn check_possible(&self) -> Result<(), String> {
@@ -200,77 +221,39 @@ impl SharedFiles {
         locked(&self.settings).nginx.clone()
     }
 
-    fn check_paths<'a>(&self, paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<(), String> {
-        let files = self.files()?;
-        match paths.into_iter().find(|path| !files.paths.contains(path)) {
-            Some(path) => Err(format!("files.paths on {} does not list {}", self.node.name, path.display())),
-            None => Ok(()),
-        }
+    fn member(&self, name: &str) -> Result<Member, String> {
+        let member = self.node.document.newest().document.named(name).cloned();
+        member.ok_or_else(|| format!("there is no member {name}; see `haclusterd members`"))
     }
 
-    fn check_level(&self, node: NodeId, name: &str) -> Result<(), String> {
-        if self.node.transport.level(node).is_some_and(|level| level < Level::FILES) {
-            return Err(format!("{name} has release 0.6.0, which cannot share files: upgrade it"));
-        }
-        Ok(())
+    /// The other members that are not witnesses.
+    fn other_hosts(&self) -> Vec<Member> {
+        let mut members = self.node.document.newest().document.members.clone();
+        members.retain(|member| member.role != Role::Witness && member.name != self.node.name);
+        members
     }
 
-    /// The name of the member with this key, if it may read and replace this host's files.
-    fn trusted_name(&self, key: &PublicKey) -> Result<String, String> {
-        let (files, members) = (self.files()?, &self.node.identity.members);
-        let Some((name, Role::Member)) = members.node_with(key).and_then(|node| members.get(node)) else {
-            return Err(format!("{} only shares files with members that are not witnesses", self.node.name));
-        };
-
-        if !files.trusts(&key.fingerprint()) {
-            let own = &self.node.name;
-            return Err(format!(
-                "{own} does not trust the key of {name}; run on {own}: haclusterd files trust {name}"
-            ));
-        }
-        Ok(name)
+    /// Whether the member is connected, and runs the last release.
+    fn is_old(&self, member: &Member) -> bool {
+        self.node.transport.level(member.node()).is_some_and(|level| level < Level::FILES)
     }
 
-    /// Begins a conversation with a trusted member.
-    async fn open(&self, node: NodeId, name: &str) -> Result<Channel, String> {
-        self.check_level(node, name)?;
-        let opened = patience::timeout(OPEN_TIMEOUT, self.node.transport.converse(node)).await.ok().flatten();
-        let Conversation { key, send, receive } = opened.ok_or_else(|| {
-            format!("{} has no connection to {name}; see `haclusterd status`", self.node.name)
-        })?;
-        self.trusted_name(&key)?;
-        Ok(Channel::new(send, receive))
-    }
-
-    /// Takes back a change that a crash has interrupted. The caller has the turn.
-    async fn recover(&self) -> Result<(), String> {
-        let state_dir = self.node.state_dir.clone();
-        if blocking(move || store::recover(&state_dir)).await? {
-            self.node.events.note(true, "a change of the shared files was interrupted, and was taken back");
-            let nginx = self.nginx();
-            if let Err(why) = async { nginx.reload(&nginx.test().await?).await }.await {
-                tracing::warn!("cannot load the restored files: {why}");
-            }
-        }
-        Ok(())
-    }
-
-    /// Offers the stored versions to other hosts, and tells the engine about them. The caller has the turn.
-    async fn publish(&self) -> Result<Versions, String> {
-        let state_dir = self.node.state_dir.clone();
-        let mut versions = blocking(move || store::versions(&state_dir)).await?;
-        let paths = self.files().map(|files| files.paths).unwrap_or_default();
-        versions.retain(|path, _| paths.contains(path));
-
-        let numbers = versions.values().map(|it| (it.origin, it.number)).collect();
+    /// Tells the engine about this host's versions and disk.
+    fn publish(&self) {
+        let (files, memory) = (self.files().ok(), locked(&self.memory));
+        let numbers = memory.versions().values().map(|it| (it.origin, it.number)).collect();
+        let sharing = files.map(|files| Sharing {
+            trusted: self
+                .other_hosts()
+                .iter()
+                .filter(|it| files.trusts(&it.key.fingerprint()))
+                .map(Member::node)
+                .collect(),
+            disk: memory.disk(),
+            has_edits: memory.has_edits(),
+            is_testing: memory.is_testing,
+        });
+        self.node.core.send(ToCore::Input(Input::Sharing(sharing)));
         self.node.core.send(ToCore::Input(Input::Files(numbers)));
-        locked(&self.published).clone_from(&versions);
-        Ok(versions)
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string())?
 }

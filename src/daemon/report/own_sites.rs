@@ -18,6 +18,8 @@ pub(in crate::daemon) struct OwnSites {
     /// The results and addresses from which the survey was made.
     found: Vec<Arc<Found>>,
     ips: BTreeSet<IpAddr>,
+    /// When they have arrived.
+    found_at: Option<SystemTime>,
     survey: Arc<Survey>,
     /// The survey has the sites in `local/`.
     lists_local: bool,
@@ -37,8 +39,11 @@ impl OwnSites {
         let ips = config.all_vips().filter(|vip| !config.ignores_nginx(vip)).flat_map(Vip::ips).collect();
         self.error = facts.iter().find_map(|it| it.error.as_deref()).map(nginx::public);
 
-        let mut is_new =
-            !found.iter().map(Arc::as_ptr).eq(self.found.iter().map(Arc::as_ptr)) || ips != self.ips;
+        let mut is_new = !found.iter().map(Arc::as_ptr).eq(self.found.iter().map(Arc::as_ptr));
+        if is_new {
+            self.found_at = Some(SystemTime::now());
+        }
+        is_new |= ips != self.ips;
         is_new |= self.lists_local != self.must_list_local;
         if is_new {
             self.lists_local = self.must_list_local;
@@ -61,11 +66,21 @@ impl OwnSites {
             Progress::Ended if self.found.len() < facts.len() => Listing::Failed,
             Progress::Ended => Listing::Found {
                 survey: self.survey.clone(),
-                digest: self.found.iter().fold(0, |all, it| all ^ it.digest),
+                digest: self.digest(),
                 workers: self.found.iter().fold(0, |all, it| all ^ it.workers),
                 at: now,
             },
         })
+    }
+
+    /// The last result of the first check of nginx, and when it has arrived.
+    pub(crate) fn first(&self) -> Option<(Arc<Found>, SystemTime)> {
+        self.found.first().cloned().zip(self.found_at)
+    }
+
+    /// The digest of all files that the checks have read.
+    pub(crate) fn digest(&self) -> u64 {
+        self.found.iter().fold(0, |all, it| all ^ it.digest)
     }
 
     /// Notes the members' levels, for the next [`OwnSites::update`].

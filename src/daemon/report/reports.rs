@@ -15,19 +15,19 @@ use crate::daemon::core::queues::ToCore;
 use crate::daemon::handles::Handles;
 use crate::engine::Input;
 use crate::engine::alerts::Told;
-use crate::io::checks::nginx::SiteFacts;
+use crate::io::checks::nginx::{Found, SiteFacts};
 use crate::io::cluster::state;
 use crate::io::locked;
 use crate::io::sys::clock;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
 use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
-use haclusterd_proto::sites::SiteReport;
+use haclusterd_proto::sites::{SiteReport, Survey};
 use haclusterd_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
+use std::time::{Instant, SystemTime};
 
 /// First byte of the message.
 pub(in crate::daemon) const REPORT: u8 = b'N';
@@ -54,6 +54,8 @@ pub(crate) struct Report {
     pub problems: Vec<String>,
     /// What may be intended on the node, such as an edit that waits.
     pub notes: Vec<String>,
+    /// Its edits of shared files, until they are a problem.
+    pub edits: Option<String>,
     /// The node's [own problems](Snapshot::own_problems).
     pub warnings: Vec<Problem>,
     /// The [`Problem::instance`] of each warning. Only filled in while the report is encoded.
@@ -96,6 +98,7 @@ impl Report {
             overrides: bound(self.overrides, MAX_LABEL),
             problems: bound(self.problems, MAX_PROBLEM),
             notes: bound(self.notes, MAX_PROBLEM),
+            edits: self.edits.map(|text| line(&text, MAX_PROBLEM)),
             warnings: self.warnings.into_iter().take(MAX_ENTRIES).map(warning).collect(),
             instances: Vec::new(),
             ages: self.ages.into_iter().filter(|(id, _)| id.len() <= MAX_PROBLEM).take(MAX_ENTRIES).collect(),
@@ -131,6 +134,7 @@ impl Report {
             &self.overrides,
             &self.problems,
             &self.notes,
+            &self.edits,
             warnings,
             &self.alerts,
             self.sites,
@@ -242,6 +246,22 @@ impl Reports {
         }
     }
 
+    /// See [`OwnSites::first`].
+    pub(crate) fn own_survey(&self) -> Option<(Arc<Found>, SystemTime)> {
+        locked(&self.own_sites).first()
+    }
+
+    /// The sites that this node has last published, perhaps before its daemon was restarted.
+    pub(crate) fn stored_survey(&self) -> Option<Arc<Survey>> {
+        locked(&self.stored_sites).as_ref()?.survey.clone()
+    }
+
+    /// The digest of the files that nginx has loaded, if the checks have read other ones.
+    pub(crate) fn loaded_instead_of_survey(&self) -> Option<u64> {
+        let loaded = *locked(&self.stored_sites).as_ref()?.digests.all.last()?;
+        (loaded != locked(&self.own_sites).digest()).then_some(loaded)
+    }
+
     /// Performs [`Action::PublishSites`](crate::engine::Action::PublishSites).
     pub(crate) fn publish_sites(&self, sites: &SiteReport) {
         let version = locked(&self.site_exchange).publish(sites);
@@ -293,6 +313,8 @@ impl Reports {
         snapshot.cluster.nodes_with_only_weights = self.nodes_with_only_weights(snapshot);
         let [own_ages, other_ages] = &mut *locked(&self.ages);
         own_ages.fill(&mut own);
+        let edits = own.iter().find(|it| it.is_about_edits() && !it.is_visible()).map(|it| it.text.clone());
+        self.change(|report| report.edits = edits);
         own.retain(Problem::is_visible);
         let all = self.share_problems(own, snapshot);
         let notes = own_sites::notes(snapshot, &all);
@@ -432,6 +454,7 @@ impl Reports {
             all.iter().flat_map(|(member, report)| report.notes.iter().map(|text| (text, &*member.name)));
         let notes = notes.filter(|(text, _)| !is_migrating || !text.contains(SETTINGS_COMMAND));
         lines.extend(grouped(notes).iter().map(|(text, nodes)| format!("{nodes}: {text}")));
+        lines.extend(all.iter().filter_map(|(_, report)| report.edits.clone()));
         snapshot.cluster.differences.extend(lines);
         merged
     }

@@ -2,12 +2,11 @@
 
 use super::cannot;
 use crate::config::files::CERTBOT_PATH;
+use haclusterd_files::scope::HOOK;
 use std::fs::{self, DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// certbot runs this program, below its directory, after each renewal.
-pub(super) const HOOK: &str = "renewal-hooks/deploy/haclusterd";
 /// The units that renew: on Debian, in the Red Hat family, and from a snap. The packages' scripts name them too.
 const UNITS: [&str; 3] = ["certbot", "certbot-renew", "snap.certbot.renew"];
 

@@ -1,25 +1,15 @@
 //! A conversation about files, on a QUIC stream of its own. So it stays on the connection whose key was checked.
 //!
-//! Each *frame* is its length in four bytes, and then a [`Message`] in JSON or the contents of one file. An empty frame, once a
-//! second, says that the sender is alive, because a test of nginx can take minutes.
-//!
-//! ```text
-//! a push                          catching up, or `files diff`
-//! Begin   -> Ready                Heads  -> HeadsAre
-//! Offer   -> Wants                Fetch  -> Trees
-//! Install, contents -> Done       Wants  -> contents
-//! Undo    -> Done
-//! ```
-//!
-//! Each answer can be `Refused`. A push ends when its stream does.
+//! Each *frame* is its length in four bytes, and then its contents. A message is one frame of JSON. If it carries files, a frame with
+//! their number follows, and then one for each. An empty frame, once a second, says that the sender is alive, because a test of nginx
+//! can take minutes.
 
-use super::store::{Version, Versions};
-use super::tree::{Contents, Digest, List, MAX_BYTES};
 use crate::io::sys::patience;
-use haclusterd_proto::member::line;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use bytes::Bytes;
+use haclusterd_files::host::Unreached;
+use haclusterd_files::message::Message;
+use haclusterd_files::tree::{Digest, MAX_BYTES, MAX_ENTRIES};
+use haclusterd_proto::files::MAX_PATHS;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -31,93 +21,28 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The sender pauses after this many bytes, because the thread that renews the leases also encrypts them.
 const PIECE: usize = 32 * 1024;
 const PAUSE: Duration = Duration::from_millis(1);
-/// Maximum length in bytes of another host's text, which a terminal will show.
-const MAX_TEXT: usize = 2000;
-const LOST: &str = "the connection was lost";
 
-/// The files of one path, without their contents.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Outline {
-    pub(crate) path: PathBuf,
-    /// `None`: these are a host's present files.
-    pub(crate) version: Option<Version>,
-    pub(crate) list: List,
+/// The frames of a message. A long list takes a while.
+pub(crate) fn encode(mut message: impl Message) -> Vec<Bytes> {
+    let mut frames = vec![serde_json::to_vec(&message).unwrap_or_default().into()];
+    if let Some(contents) = message.contents() {
+        contents.retain(|_, bytes| !bytes.is_empty());
+        frames.push(contents.len().to_string().into());
+        frames.extend(contents.values().cloned());
+    }
+    frames
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Message {
-    /// The receiver takes no other push until this one ends.
-    Begin,
-    /// The receiver's versions, and the sites in its present files, or why those fail their test.
-    Ready {
-        versions: Versions,
-        sites: Result<BTreeSet<String>, String>,
-    },
-    Offer {
-        trees: Vec<Outline>,
-        overwrite: bool,
-    },
-    /// The contents that the receiver lacks, in the order in which they must be sent.
-    Wants(BTreeSet<Digest>),
-    /// `sites`: those whose answers must not get worse. `None`: all.
-    Install {
-        sites: Option<BTreeSet<String>>,
-    },
-    Undo,
-    /// Asks for the number and the digest of each path's version.
-    Heads,
-    HeadsAre(BTreeMap<PathBuf, (u64, Digest)>),
-    /// Asks for the versions of these paths, or for their present files.
-    Fetch {
-        paths: BTreeSet<PathBuf>,
-        from_disk: bool,
-    },
-    Trees(Vec<Outline>),
-    Done(String),
-    Refused(String),
-    /// The offer would replace the receiver's own edits, or a version that the sender lacks.
-    Differs(String),
-    /// The new files have passed nginx's test, but a site's answer has got worse.
-    SiteFailed(String),
-}
-
-impl Message {
-    /// Decodes a message, and checks that no list in it could lead outside of its path.
-    pub fn decode(bytes: &[u8]) -> Result<Message, String> {
-        let mut message = serde_json::from_slice(bytes)
-            .map_err(|error| line(&format!("unknown message: {error}"), MAX_TEXT))?;
-        match &mut message {
-            Message::Offer { trees, .. } | Message::Trees(trees) => {
-                for Outline { path, version, list } in trees.iter() {
-                    list.check(path)?;
-                    if version.as_ref().is_some_and(|it| !it.is_sound() || it.tree != list.digest()) {
-                        return Err("a version does not fit its files".into());
-                    }
-                }
-                if trees.iter().map(|it| &it.path).collect::<BTreeSet<_>>().len() < trees.len() {
-                    return Err("a path is named twice".into());
-                }
-            }
-            Message::Ready { versions, .. } if !versions.values().all(Version::is_sound) => {
-                return Err("a version is malformed".into());
-            }
-            Message::Done(text)
-            | Message::Refused(text)
-            | Message::Differs(text)
-            | Message::SiteFailed(text) => *text = line(text, MAX_TEXT),
-            _ => {}
-        }
-        Ok(message)
+/// Decodes a message. `files`: calls [`Channel::receive_files`], if it carries some.
+pub(crate) fn decode<M: Message>(
+    frame: &[u8],
+    files: impl FnOnce() -> Result<Vec<Bytes>, Unreached>,
+) -> Result<M, Unreached> {
+    let mut message = M::decode(frame).map_err(Unreached::Refused)?;
+    if let Some(contents) = message.contents() {
+        contents.extend(files()?.into_iter().chain([Bytes::new()]).map(|bytes| (Digest::of(&bytes), bytes)));
     }
-
-    /// The error for an answer that does not continue the conversation.
-    pub(crate) fn into_refusal(self) -> String {
-        match self {
-            Message::Refused(why) | Message::Differs(why) | Message::SiteFailed(why) => why,
-            _ => "unexpected message: check that both hosts have the same release".into(),
-        }
-    }
+    Ok(message)
 }
 
 type Writer = Arc<Mutex<dyn AsyncWrite + Send + Unpin>>;
@@ -148,67 +73,38 @@ impl Channel {
         Channel { writer, reader: Box::new(reader), unpaced: 0, _heartbeat: heartbeat }
     }
 
-    /// Both ends of a conversation within this process.
-    pub(crate) fn pair() -> (Channel, Channel) {
-        let end = |stream| {
-            let (reader, writer) = tokio::io::split(stream);
-            Channel::new(writer, reader)
-        };
-        let (one, other) = tokio::io::duplex(PIECE);
-        (end(one), end(other))
-    }
-
     /// Returns no error, because the other host may have refused and hung up. The next [`Channel::receive`] tells.
-    pub(crate) async fn send(&mut self, message: &Message) {
-        let _ = self.write_frame(&serde_json::to_vec(message).unwrap_or_default()).await;
-    }
-
-    pub(crate) async fn receive(&mut self) -> Result<Message, String> {
-        let frame = self.read_frame().await?;
-        // A long list would delay the checks on this thread.
-        tokio::task::spawn_blocking(move || Message::decode(&frame))
-            .await
-            .map_err(|error| error.to_string())?
-    }
-
-    pub(crate) async fn ask(&mut self, message: &Message) -> Result<Message, String> {
-        self.send(message).await;
-        self.receive().await
-    }
-
-    /// Answers [`Message::Wants`]. An empty file needs no frame.
-    pub(crate) async fn send_contents(
-        &mut self,
-        wanted: &BTreeSet<Digest>,
-        all: &Contents,
-    ) -> Result<(), String> {
-        for digest in wanted {
-            self.write_frame(all.get(digest).ok_or("an unknown file was requested")?).await?;
-        }
-        Ok(())
-    }
-
-    /// Adds the contents that [`wanted`] has returned to `known`.
-    pub(crate) async fn receive_contents(
-        &mut self,
-        trees: &[Outline],
-        known: &mut Contents,
-    ) -> Result<(), String> {
-        known.insert(Digest::of(&[]), bytes::Bytes::new());
-        let sizes: BTreeMap<&Digest, u64> = trees.iter().flat_map(|it| it.list.files()).collect();
-        for digest in wanted(trees, known) {
-            let bytes = self.read_frame().await?;
-            if sizes[&digest] != bytes.len() as u64 || Digest::of(&bytes) != digest {
-                return Err("a file has arrived with other contents".into());
+    pub(crate) async fn send(&mut self, frames: Vec<Bytes>) {
+        for frame in frames {
+            if self.write_frame(&frame).await.is_err() {
+                return;
             }
-            known.insert(digest, bytes.into());
         }
-        Ok(())
     }
 
-    async fn write_frame(&mut self, bytes: &[u8]) -> Result<(), String> {
+    /// The files that follow a message.
+    pub(crate) async fn receive_files(&mut self) -> Result<Vec<Bytes>, Unreached> {
+        let too_many = || Unreached::Refused("a message has too many or too large files".into());
+        let count = serde_json::from_slice(&self.receive().await?)
+            .ok()
+            .filter(|count| *count <= MAX_PATHS * MAX_ENTRIES);
+
+        let (mut files, mut size) = (Vec::new(), 0);
+        for _ in 0..count.ok_or_else(too_many)? {
+            let file = self.receive().await?;
+            size += file.len() as u64;
+            if size > MAX_PATHS as u64 * MAX_BYTES {
+                return Err(too_many());
+            }
+            files.push(file);
+        }
+        Ok(files)
+    }
+
+    async fn write_frame(&mut self, bytes: &[u8]) -> Result<(), Unreached> {
         let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_be_bytes();
-        let mut writer = patience::timeout(SILENCE_TIMEOUT, self.writer.lock()).await.map_err(|_| LOST)?;
+        let mut writer =
+            patience::timeout(SILENCE_TIMEOUT, self.writer.lock()).await.map_err(|_| Unreached::Lost)?;
         for piece in [&length[..]].into_iter().chain(bytes.chunks(PIECE)) {
             in_time(writer.write_all(piece)).await?;
             self.unpaced += piece.len();
@@ -220,32 +116,24 @@ impl Channel {
         Ok(())
     }
 
-    async fn read_frame(&mut self) -> Result<Vec<u8>, String> {
+    /// The next frame.
+    pub(crate) async fn receive(&mut self) -> Result<Bytes, Unreached> {
         let mut length = 0;
         while length == 0 {
             length = in_time(self.reader.read_u32()).await?;
         }
         if u64::from(length) > MAX_BYTES {
-            return Err("a message is too long".into());
+            return Err(Unreached::Refused("a message is too long".into()));
         }
 
         let mut bytes = vec![0; length as usize];
         for piece in bytes.chunks_mut(PIECE) {
             in_time(self.reader.read_exact(piece)).await?;
         }
-        Ok(bytes)
+        Ok(bytes.into())
     }
 }
 
-/// The contents of these trees that must be sent.
-pub(crate) fn wanted(trees: &[Outline], known: &Contents) -> BTreeSet<Digest> {
-    let files = trees.iter().flat_map(|it| it.list.files());
-    files
-        .filter(|(digest, size)| *size > 0 && !known.contains_key(digest))
-        .map(|(digest, _)| digest.clone())
-        .collect()
-}
-
-async fn in_time<T>(step: impl Future<Output = std::io::Result<T>>) -> Result<T, String> {
-    patience::timeout(SILENCE_TIMEOUT, step).await.ok().and_then(Result::ok).ok_or_else(|| LOST.into())
+async fn in_time<T>(step: impl Future<Output = std::io::Result<T>>) -> Result<T, Unreached> {
+    patience::timeout(SILENCE_TIMEOUT, step).await.ok().and_then(Result::ok).ok_or(Unreached::Lost)
 }

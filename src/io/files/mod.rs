@@ -1,25 +1,50 @@
-//! The files that trusted hosts share: their versions, and how they are read, written and sent.
+//! The disk and the network for `haclusterd files`. Its rules are in the crate `haclusterd-files`.
 //!
-//! * `tree`: the files of one path, in memory. `disk`: reads and writes them.
-//! * `store`: the versions that this host keeps, and the journal with which a change is whole or absent.
-//! * `channel`: a conversation between two hosts.
-//! * `diff`: compares two trees for an operator. `certbot`: makes certbot push its renewals.
+//! * `read`, `write`: the files of a shared path. `disk`: gives those, and the store, to the rules.
+//! * `places`: says whether a file that nginx reads is shared.
+//! * `channel`: a conversation between two hosts. `certbot`: makes certbot push its renewals.
 //!
-//! All that touches the disk blocks. A whole tree is kept in memory, which its limits allow.
+//! All that touches the disk blocks. Below a path, nothing follows a link: each directory is opened from its parent with `O_NOFOLLOW`.
+//! So a user who owns one of them cannot lead root elsewhere. `openat2` would do that in one call, but the unit's `RestrictSUIDSGID=`
+//! forbids it.
 
 pub(crate) mod certbot;
-pub mod channel;
-pub(crate) mod diff;
+pub(crate) mod channel;
 pub(crate) mod disk;
-pub(crate) mod store;
+pub(crate) mod places;
+pub(crate) mod read;
 #[cfg(test)]
 mod tests;
-pub mod tree;
+mod write;
 
+use rustix::fs::{Mode, OFlags, openat};
 use std::fmt::Display;
+use std::os::fd::OwnedFd;
 use std::path::Path;
+
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 
 /// Makes the text of an error, such as "cannot read /etc/nginx/a: Permission denied".
 fn cannot<E: Display>(verb: &str, path: &Path) -> impl Fn(E) -> String {
-    move |error| format!("cannot {verb} {}: {error}", path.display())
+    move |error| format!("cannot {verb} {}: {error}", shown(path))
+}
+
+/// A path without control characters, because any user may have chosen a name in it.
+fn shown(path: &Path) -> String {
+    path.display().to_string().replace(char::is_control, "?")
+}
+
+/// Opens the directory that contains `name`, and returns it with the name's last part.
+fn parent<'a>(top: &OwnedFd, name: &'a str) -> rustix::io::Result<(OwnedFd, &'a str)> {
+    let mut parts = name.split('/');
+    let last = parts.next_back().unwrap_or(name);
+    let mut dir = open_directory(top, ".")?;
+    for part in parts {
+        dir = open_directory(&dir, part)?;
+    }
+    Ok((dir, last))
+}
+
+fn open_directory(dir: &OwnedFd, last: &str) -> rustix::io::Result<OwnedFd> {
+    openat(dir, last, DIRECTORY | OFlags::NOFOLLOW, Mode::empty())
 }

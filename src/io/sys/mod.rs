@@ -4,6 +4,7 @@ pub(crate) mod challenges;
 pub mod clock;
 pub mod command;
 pub(crate) mod connection_limit;
+pub(crate) mod heap;
 pub(super) mod http;
 pub(crate) mod ipvs;
 pub(crate) mod local;

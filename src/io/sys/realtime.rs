@@ -1,12 +1,19 @@
 //! Keeps threads running when other programs use the host's processors: an advert that is sent too late can cause a
 //! failover.
 
+use crate::io::locked;
 use rustix::mm::{MlockAllFlags, mlock, mlockall};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, capabilities};
 use std::ops::Range;
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
+
+/// With ONFAULT, the unused parts of stacks and heaps take no RAM.
+const LOCKING: MlockAllFlags =
+    MlockAllFlags::CURRENT.union(MlockAllFlags::FUTURE).union(MlockAllFlags::ONFAULT);
+static IS_RESIDENT: Mutex<bool> = Mutex::new(false);
 
 /// Higher than all ordinary threads, lower than all other real-time threads.
 const PARAMETER: libc::sched_param = libc::sched_param { sched_priority: 1 };
@@ -31,9 +38,22 @@ pub(crate) fn stay_resident() -> bool {
     let has_capability =
         capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK));
     let unlimited = getrlimit(Resource::Memlock).current.is_none();
-    // With ONFAULT, the unused parts of stacks and heaps take no RAM.
-    let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
-    (has_capability || unlimited) && mlockall(flags).is_ok()
+    let is_resident = (has_capability || unlimited) && mlockall(LOCKING).is_ok();
+    *locked(&IS_RESIDENT) = is_resident;
+    is_resident
+}
+
+/// Lifts [`stay_resident`] for a moment. The pages stay in RAM meanwhile, unless `work` releases them.
+#[cfg(target_env = "gnu")]
+pub(super) fn while_unlocked(work: impl FnOnce()) {
+    let is_resident = locked(&IS_RESIDENT);
+    if *is_resident {
+        let _ = rustix::mm::munlockall();
+    }
+    work();
+    if *is_resident && let Err(error) = mlockall(LOCKING) {
+        tracing::warn!("the program is no longer locked in RAM: {error}");
+    }
 }
 
 /// Reads the code that has not run yet from the disk, so that [`stay_resident`] keeps it too. That can take

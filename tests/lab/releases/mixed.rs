@@ -1,6 +1,8 @@
 //! Clusters with nodes of this release and of the unchanged release 0.7.0. `make lab-releases` builds that, and runs these cases.
 
 use super::{THREE, VIP};
+use crate::administration::until_reported;
+use crate::files;
 use crate::lab::{JOINS_LATER, Lab};
 use crate::node::{OLD_NFTABLES, own_program};
 use crate::orders::ends;
@@ -219,4 +221,71 @@ mod site_of_a70101c {
             });
         }
     }
+}
+
+#[test]
+fn shared_files_outlast_an_upgrade_and_a_rollback() {
+    if !is_built() {
+        return;
+    }
+    in_parallel(|| {
+        let mut lab = Lab::form_with(&THREE[..2], VIP, |node| {
+            files::prepare(node);
+            files::write_site(node, &format!("return 200 {};", node.name()));
+            node.nginx.reload();
+            node.program = OF_A70101C.into();
+        });
+        for node in &lab.nodes {
+            node.must(&[
+                "files",
+                "trust",
+                "lb1",
+                "lb2",
+                "--path",
+                "/mnt/sites",
+                "--path",
+                "/mnt/letsencrypt",
+            ]);
+        }
+        let (renewed, page) = ("letsencrypt/certificate", "sites/page");
+        let write = |lab: &Lab, name: &str, text| {
+            let file = files::shared(&lab.nodes[0]).join(name);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, text).unwrap();
+        };
+        let on_backup =
+            |lab: &Lab, name| std::fs::read_to_string(files::shared(&lab.nodes[1]).join(name)).unwrap();
+        write(&lab, page, "1");
+        write(&lab, renewed, "1");
+        lab.nodes[0].must(&["files", "push"]);
+
+        install(&mut lab, 1, &own_program());
+        ends(&lab, 2, "files push", 1, "lb1 has a later release");
+        write(&lab, renewed, "2");
+        ends(
+            &lab,
+            1,
+            "files push /mnt/letsencrypt",
+            1,
+            "lb2  has the last release, and catches up after its upgrade",
+        );
+        until_reported(&lab, "the certificates that lb1 has renewed have not reached lb2");
+        install(&mut lab, 2, &own_program());
+        assert_eq!(on_backup(&lab, renewed), "2");
+
+        lab.nodes.iter().for_each(|node| node.edit("[files]\n", "[files]\nignore = ['a.site']\n"));
+        lab.nodes.iter().for_each(|node| drop(node.must(&["reload"])));
+        write(&lab, page, "2");
+        lab.nodes[0].must(&["files", "push"]);
+        lab.nodes.iter().for_each(|node| node.edit("ignore = ", "# ignore = "));
+        (1..=2).for_each(|host| install(&mut lab, host, OF_A70101C));
+        ends(&lab, 2, "files undo", 0, "/mnt/sites: 1 changed");
+        assert_eq!(on_backup(&lab, page), "1");
+
+        (1..=2).for_each(|host| install(&mut lab, host, &own_program()));
+        lab.nodes.iter().for_each(|node| node.edit("# ignore = ", "ignore = "));
+        lab.nodes.iter().for_each(|node| drop(node.must(&["reload"])));
+        ends(&lab, 1, "files undo", 0, "/mnt/sites: 1 changed");
+        assert_eq!(on_backup(&lab, page), "2");
+    });
 }

@@ -4,7 +4,7 @@ use super::{VIP, status, until_warning};
 use crate::lab::{Lab, answering_host};
 use crate::nemesis::clocks;
 use crate::orders::ends;
-use crate::{in_parallel, timing};
+use crate::{files, in_parallel, timing};
 use haclusterd::io::cluster::state;
 use serde_json::{Value, json};
 use std::fs;
@@ -166,6 +166,35 @@ fn cluster_of_7ba19eb_opens_whole() {
 #[test]
 fn cluster_of_a70101c_opens_whole() {
     in_parallel(|| drop(four_nodes_open_whole("a70101c")));
+}
+
+/// Its versions have `.git`, which hosts no longer share.
+#[test]
+fn file_store_of_a70101c_opens_whole() {
+    in_parallel(|| {
+        let recorded = Recorded::of("a70101c", "files");
+        let mut lab = Lab::form_with(&["member"; 2], VIP, files::prepare);
+        for node in &mut lab.nodes {
+            let from = recorded.0.join(node.name());
+            let succeeds = |command: &mut Command| assert!(command.status().unwrap().success());
+            succeeds(Command::new("cp").arg("-r").args([from.join("state/files"), node.state()]));
+            succeeds(
+                Command::new("tar").arg("-xf").arg(from.join("mnt.tar")).arg("-C").arg(files::shared(node)),
+            );
+            node.nginx.reload();
+            files::trust(node, &["lb1", "lb2"]);
+        }
+
+        ends(&lab, 1, "files history", 0, "/mnt  3 ");
+        assert_eq!(lab.nodes[1].must(&["files", "diff"]), "");
+        ends(&lab, 2, "files push", 0, "/mnt: unchanged");
+        ends(&lab, 2, "files undo", 0, "/mnt: 1 changed\n");
+        files::until_all_have(&lab, "v2");
+        assert!(lab.nodes.iter().all(|node| files::shared(node).join(".git/index").exists()));
+        ends(&lab, 1, "files undo --to 3 /mnt", 0, "/mnt: 1 changed\n");
+        files::until_all_have(&lab, "v3");
+        lab.until_ok(1..=2);
+    });
 }
 
 #[test]

@@ -824,6 +824,10 @@ keys! {
         /// The directories that trusted hosts may read and replace.
         /// Values: 1 to 16 absolute paths.
         PATHS("paths", Host): Vec<PathBuf> = texts(shared_files::path), default(r#"["/etc/nginx", "/etc/letsencrypt"]"#);
+        /// The files that belong to this host, such as uploads. They are neither sent, compared nor deleted. A pattern may also
+        /// name a file outside of `paths` that nginx reads.
+        /// Values: list of absolute paths and of names, with `*`, `?` and `[…]`.
+        IGNORE("ignore", Host): Vec<glob::Pattern> = texts(shared_files::pattern);
         /// The hosts that may read and replace the files in `paths`. That lets them run anything as root on this host.
         /// Values: list of `NAME KEY`, as `haclusterd files key` prints them. Default: required.
         TRUSTED("trusted", Host): Vec<Trusted> = texts(shared_files::trusted), example("[]");

@@ -1,0 +1,177 @@
+//! `haclusterd files trust`: writes `[files]`, after saying what that allows and what it ends.
+
+use super::{prepare_certbot, request, shares_certificates};
+use crate::cli::output::print;
+use crate::cli::output::prompt::{self, Confirmation};
+use crate::cli::output::table::printable;
+use crate::cli::{Paths, ask, complete, fail};
+use crate::config::files::{CERTBOT_PATH, Files, NGINX_PATH, Trusted};
+use crate::config::{self, file};
+use crate::io::files::places::{Place, Places};
+use clap::Args;
+use haclusterd_files::scope::Scope;
+use haclusterd_proto::control::Request;
+use haclusterd_proto::files::{FilesRequest, FilesResponse};
+use haclusterd_proto::sites::and_more;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+/// This many files outside the paths are named.
+const MAX_NAMED: usize = 10;
+
+#[derive(Debug, Args)]
+pub(in crate::cli) struct Trust {
+    /// Names of the other hosts; this host's own name is skipped
+    #[arg(required = true, add = complete::nodes())]
+    nodes: Vec<String>,
+    /// Share this directory; repeat it for all that stay shared [default: as before, as on the other hosts, or /etc/nginx and /etc/letsencrypt]
+    #[arg(long = "path", value_name = "DIR", value_parser = crate::cli::config_parser(config::shared_path))]
+    paths: Vec<PathBuf>,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+pub(super) fn run(args: &Trust, paths: &Paths) -> Result<(), u8> {
+    let mut new = keys(&args.nodes, &paths.socket)?;
+    let own = new.remove(0);
+    new.sort_by(|a, b| a.name.cmp(&b.name));
+    new.dedup();
+
+    let before = paths.load().map_err(|error| fail(&error))?.files;
+    let known = match &before {
+        Some(files) => Some(files.scope.clone()),
+        None => scope_of_others(&args.nodes, &paths.socket)?,
+    };
+    let is_default = known.is_none() && args.paths.is_empty();
+    let mut scope =
+        known.unwrap_or(Scope { paths: vec![NGINX_PATH.into(), CERTBOT_PATH.into()], ignore: Vec::new() });
+    if !args.paths.is_empty() {
+        scope.paths.clone_from(&args.paths);
+    }
+    let outside = read_outside(&scope, is_default, &paths.socket)?;
+
+    let mut trusted = before.as_ref().map(|files| files.trusted.clone()).unwrap_or_default();
+    trusted.retain(|old| new.iter().all(|it| it.name != old.name));
+    trusted.extend(new);
+    let files = Files { scope, trusted };
+
+    let hosts = listed(files.trusted.iter().map(|it| format!("{} (key {:.10}…)", it.name, it.key)));
+    let shared = listed(files.scope.paths.iter().map(|path| printable(&path.to_string_lossy())));
+    let losses = before.map(|before| losses(&before, &files)).unwrap_or_default();
+    let question = format!(
+        "{losses}{hosts} can then read and replace {shared} here,\nand so run anything as root. Go on?"
+    );
+    if (!files.trusted.is_empty() || !losses.is_empty()) && !args.confirmation.agrees(&question) {
+        return Err(fail(&prompt::CANCELED));
+    }
+
+    let reload = || ask::request_change(&paths.socket, &Request::Reload, ask::CHANGE_TIMEOUT);
+    file::set_files(&paths.config, &files, reload).map_err(|why| fail(&why))??;
+    prepare_certbot(Some(&files))?;
+    print::text(&format!(
+        "{} (key {:.10}…) shares {shared} with {hosts}\n{losses}{outside}Next: do the same on the other hosts. If they have got a \
+         push already, run `haclusterd files restore` on each new host.\nOtherwise, run `haclusterd files push --overwrite` on the \
+         host with the right files.\n",
+        own.name, own.key
+    ));
+    Ok(())
+}
+
+/// The keys of this host, and of those with these names.
+fn keys(names: &[String], socket: &Path) -> Result<Vec<Trusted>, u8> {
+    request(socket, FilesRequest::Keys(names.into()), |response| match response {
+        FilesResponse::Keys(keys) if !keys.is_empty() => {
+            Some(keys.into_iter().map(|(name, key)| Trusted { name, key }).collect())
+        }
+        _ => None,
+    })
+}
+
+/// What these hosts share. `None`: none of them trusts this one yet.
+fn scope_of_others(names: &[String], socket: &Path) -> Result<Option<Scope>, u8> {
+    let scope = request(socket, FilesRequest::Scope(names.into()), |response| match response {
+        FilesResponse::Scope(scope) => Some(scope),
+        _ => None,
+    })?;
+    Ok(scope.map(|scope| Scope {
+        paths: scope.paths,
+        ignore: scope.ignore.iter().filter_map(|pattern| config::ignore_pattern(pattern).ok()).collect(),
+    }))
+}
+
+/// A line that names the files which nginx reads, and which no push would send. `is_default`: nobody has chosen the paths.
+fn read_outside(scope: &Scope, is_default: bool, socket: &Path) -> Result<String, u8> {
+    let reads = request(socket, FilesRequest::Reads, |response| match response {
+        FilesResponse::Reads(files) => Some(files),
+        _ => None,
+    })?;
+
+    let (places, mut outside) = (Places::new(scope), BTreeSet::new());
+    for (at, file) in reads.iter().enumerate() {
+        let Place::Outside(file) = places.of(file) else { continue };
+        if at == 0 && is_default {
+            let remedy = match scope.directory_for(&file) {
+                Some(directory) => {
+                    format!("add --path {}, and --path {CERTBOT_PATH} for certbot", directory.display())
+                }
+                None => {
+                    "move it into a directory of its own, or name the shared directories with --path".into()
+                }
+            };
+            let why = format!(
+                "nginx's main file is {}, which a push of {NGINX_PATH} would not send: {remedy}",
+                file.display()
+            );
+            return Err(fail(&printable(&why)));
+        }
+        outside.insert(printable(&file.to_string_lossy()));
+    }
+
+    if outside.is_empty() {
+        return Ok(String::new());
+    }
+    let first = Vec::from_iter(outside.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
+    let files = and_more(&first, outside.len().saturating_sub(MAX_NAMED) + 1);
+    Ok(format!("nginx also reads these files, which are not shared unless you add a --path: {files}\n"))
+}
+
+/// A line for each thing that the new list of paths ends.
+fn losses(before: &Files, after: &Files) -> String {
+    let dropped = before.scope.paths.iter().filter(|path| after.scope.locate(path).is_none());
+    let mut text: String = dropped
+        .map(|path| format!("{} is no longer shared, because no --path names it.\n", path.display()))
+        .collect();
+    if shares_certificates(before) && !shares_certificates(after) {
+        text += "certbot's hook is removed, so each host renews its own certificates, and pushes none.\n";
+    }
+    text
+}
+
+fn listed(items: impl Iterator<Item = String>) -> String {
+    match Vec::from_iter(items).split_last() {
+        None => "no other host".into(),
+        Some((last, [])) => last.clone(),
+        Some((last, others)) => format!("{} and {last}", others.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn question_names_a_dropped_path_and_certbots_hook() {
+        let files = |paths: &[&str]| Files {
+            scope: Scope { paths: paths.iter().map(Into::into).collect(), ignore: Vec::new() },
+            trusted: Vec::new(),
+        };
+        let before = files(&[NGINX_PATH, CERTBOT_PATH, "/srv/www/shop"]);
+        assert_eq!(losses(&before, &files(&[NGINX_PATH, CERTBOT_PATH, "/srv/www"])), "");
+
+        let text = losses(&before, &files(&["/srv/www"]));
+        assert!(
+            text.starts_with("/etc/nginx is no longer shared") && text.contains("certbot's hook is removed"),
+            "{text}"
+        );
+    }
+}

@@ -1,0 +1,179 @@
+//! This host's nginx, as the rules see it.
+
+use super::worker::Worker;
+use crate::io::checks::nginx::{self, Tested, Visits};
+use crate::io::files::places::{Place, Places};
+use crate::io::files::read::Stamp;
+use crate::io::sys::local;
+use haclusterd_files::host::{Rejection, Service, Sites};
+use haclusterd_files::message::Inspection;
+use haclusterd_files::scope::Scope;
+use haclusterd_files::tree::Digest;
+use haclusterd_proto::sites::{self, Tls};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+pub(super) struct Nginx<'a> {
+    worker: &'a Worker,
+    scope: &'a Scope,
+    /// The configuration that has last passed its test.
+    tested: RefCell<Option<Arc<Tested>>>,
+    has_failed: Cell<bool>,
+    /// Where the files of the first test listen. Those are the files from before the change.
+    first_sockets: OnceCell<BTreeSet<SocketAddr>>,
+    visits: Cell<Option<Visits>>,
+}
+
+impl<'a> Nginx<'a> {
+    pub(super) fn new(worker: &'a Worker, scope: &'a Scope) -> Nginx<'a> {
+        let (tested, has_failed, first_sockets, visits) = Default::default();
+        Nginx { worker, scope, tested, has_failed, first_sockets, visits }
+    }
+
+    fn tested(&self) -> Option<Arc<Tested>> {
+        self.tested.borrow().clone()
+    }
+
+    fn loaded_at(&self) -> Option<SystemTime> {
+        let reloader = self.worker.files.nginx();
+        self.worker.wait(async move { reloader.loaded_at().await })
+    }
+
+    /// Refuses files that give this host another member's address instead of its own. nginx would refuse them too, but
+    /// `ip_nonlocal_bind` hides the mistake.
+    fn check_addresses(&self, sockets: &BTreeSet<SocketAddr>) -> Result<(), String> {
+        let (files, before) = (&self.worker.files, self.first_sockets.get_or_init(|| sockets.clone()));
+        let has_own =
+            |port| sockets.iter().any(|it| it.port() == port && files.node.directory.is_own(it.ip()));
+        for member in files.other_hosts() {
+            let addresses = [
+                files.node.directory.address_of(member.node()),
+                files.node.directory.second_of(member.node()),
+            ];
+            let is_theirs =
+                |socket: &&SocketAddr| addresses.iter().flatten().any(|it| it.ip() == socket.ip());
+            let mut new = sockets.difference(before).filter(is_theirs);
+            if let Some(socket) = new.find(|it| !local::has_address(it.ip()) && !has_own(it.port())) {
+                return Err(format!(
+                    "nginx would listen on {socket}, an address of {}: move that server into nginx's local/",
+                    member.name
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The log keeps nginx's own words.
+    fn reject(&self, error: String) -> Rejection {
+        let file = nginx::place_of(&error).map(|(file, _)| file);
+        let is_shared = |file: &PathBuf| matches!(Places::new(self.scope).of(file), Place::Shared(_));
+        let public = nginx::public(&error);
+        if public != error {
+            tracing::warn!("shared files: {error}");
+        }
+        Rejection {
+            public: public.replace("`nginx -t` on that host", "haclusterd's log on that host"),
+            may_quote_own_file: !file.is_none_or(|it| is_shared(&it)),
+            whole: error,
+        }
+    }
+}
+
+impl Service for Nginx<'_> {
+    fn test(&self) -> Result<Sites, Rejection> {
+        let reloader = self.worker.files.nginx();
+        let result = self.worker.wait(async move { reloader.test().await });
+        let sockets = result.iter().flat_map(|it| &it.info.outline.sites).map(|site| site.address).collect();
+        let result = self.check_addresses(&sockets).and(result);
+
+        self.has_failed.set(result.is_err());
+        let tested = result.map_err(|error| self.reject(error))?;
+        let sites = nginx::sites_of(&tested.info);
+        self.tested.replace(Some(Arc::new(tested)));
+        Ok(sites)
+    }
+
+    fn reload(&self) -> Result<bool, Rejection> {
+        let tested = self.tested().ok_or_else(|| self.reject("the files were not tested".into()))?;
+        let reloader = self.worker.files.nginx();
+        self.worker.wait(async move { reloader.reload(&tested).await }).map_err(|error| self.reject(error))
+    }
+
+    fn running_sites(&self) -> Sites {
+        let (reports, mut running) = (&self.worker.files.reports, Sites::new());
+        let mut add = |(socket, name, tls): (SocketAddr, &str, Tls)| {
+            drop(running.insert(sites::label(name, socket.port()), tls.ends()))
+        };
+        let Some(loaded_at) = self.loaded_at() else { return running };
+
+        // A new daemon surveys the disk, or fails to. Then only the stored survey says what nginx has loaded.
+        match reports.own_survey().filter(|_| reports.loaded_instead_of_survey().is_none()) {
+            Some((found, at)) if loaded_at <= at => {
+                let is_shared = |(socket, name, _): &(SocketAddr, &str, Tls)| {
+                    !found.local.contains(&(*socket, (*name).into()))
+                };
+                sites::each(&found.sites).filter(is_shared).for_each(&mut add);
+            }
+            // It is from before the last reload.
+            Some(_) => {}
+            None => reports.stored_survey().iter().flat_map(|it| sites::each(&it.sites)).for_each(&mut add),
+        }
+        running
+    }
+
+    fn runs_present_files(&self) -> bool {
+        let Some(loaded_at) = self.loaded_at().filter(|_| !self.has_failed.get()) else { return false };
+        let is_older =
+            |tested: Arc<Tested>| nginx::last_change(&tested.info.outline).is_some_and(|at| at < loaded_at);
+        self.tested().is_none_or(is_older) && Stamp::of(self.scope).changed_at < loaded_at
+    }
+
+    fn await_check(&self) {
+        std::thread::sleep(self.tested().map(|tested| tested.reading_time()).unwrap_or_default());
+    }
+
+    fn ask_sites(&self, only: &BTreeSet<String>, changed: &BTreeSet<PathBuf>) {
+        let Some(tested) = self.tested() else { return };
+        let (outline, places) = (&tested.info.outline, Places::new(self.scope));
+        let changes = |file: &&PathBuf| {
+            changed.contains(*file)
+                || matches!(places.of(file), Place::Shared(real) if changed.contains(&real))
+        };
+        let changed = outline.files.iter().chain(&outline.certificates).filter(changes).cloned().collect();
+        let only = only.clone();
+        let visits =
+            self.worker.wait(async move { Visits::before(&tested.info, Some(&only), &changed).await });
+        self.visits.set(Some(visits));
+    }
+
+    fn compare_sites(&self) -> Result<usize, String> {
+        let Some((visits, tested)) = self.visits.take().zip(self.tested()) else { return Ok(0) };
+        self.worker.wait(async move { visits.after(&tested.info).await })
+    }
+
+    fn inspect(&self, sites: &BTreeSet<String>) -> Inspection {
+        let Some(tested) = self.tested() else { return Inspection::default() };
+        let (outline, places) = (tested.info.outline.clone(), Places::new(self.scope));
+        let sites = sites.clone();
+        let codes = self.worker.wait(async move { nginx::status_codes(&tested.info, &sites).await });
+
+        let mut inspection = Inspection { codes, ..Inspection::default() };
+        for (file, digest) in outline.compared_files() {
+            if let Place::Outside(file) = places.of(&file) {
+                inspection.files.insert(file, digest);
+            }
+        }
+        for file in &outline.certificates {
+            if let Place::Outside(real) = places.of(file) {
+                inspection
+                    .certificates
+                    .insert(file.clone(), Digest::of(&std::fs::read(real).unwrap_or_default()).short());
+            }
+        }
+        inspection
+    }
+}
