@@ -134,7 +134,7 @@ impl Gathered {
         let theirs = new.as_ref().map_or_else(|| present.base.clone(), |it| current(path, &it.list));
         if !tops.is_empty() && new.is_none() && present.version.is_none() {
             return Err(format!(
-                "no running host has a version of {}, so there is nothing to restore",
+                "no host that could be asked has a version of {}, so there is nothing to restore",
                 path.display()
             ));
         }
@@ -232,8 +232,8 @@ fn install_missed(host: &Host, gathered: Gathered) -> Result<String, Failure> {
     {
         host.service.ask_sites(&sites.keys().cloned().collect(), &changed);
     }
-    if gathered.keeps_edits && host.owns_vip()? {
-        guard.protect_running(host, before.as_ref());
+    if gathered.keeps_edits {
+        guard.protect_running(host, before.as_ref())?;
     }
     watch::begin_change(host);
     installation.run(host, true, &guard)
@@ -270,8 +270,15 @@ fn drop_edits(host: &Host, options: &RestoreOptions, report: &Mutex<PushReport>)
     let own = Store::open(host.disk)?.versions().clone();
     let answers = ask_for_heads(host, &own)?;
     let newest = newest(host, &own, &heads_of(&answers));
-    for (name, _) in answers.iter().filter(|(_, answer)| !matches!(answer, Answer::Heads(_))) {
-        locked(report).notes.push(format!("{name} could not be asked for a later version"));
+    for (name, answer) in &answers {
+        let note = match answer {
+            Answer::Heads(_) => continue,
+            Answer::Untrusting => {
+                format!("{name} does not trust this host; run there: haclusterd files trust {}", host.name)
+            }
+            Answer::Old | Answer::None => format!("{name} could not be asked for a later version"),
+        };
+        locked(report).notes.push(note);
     }
 
     // A path that was never pushed has nothing to return to.
@@ -296,8 +303,10 @@ fn drop_edits(host: &Host, options: &RestoreOptions, report: &Mutex<PushReport>)
     locked(report).steps.push(Step { host: host.name.into(), state, text, took_ms });
 
     let text = result.map_err(|failure| match failure.blame {
-        Blame::Removal => format!("{UNCHANGED}: {}; {}", failure.public(), advice_for_owner(host)),
-        _ => format!("{UNCHANGED}: {}", failure.public()),
+        Blame::Removal => {
+            format!("{UNCHANGED}: {} {}; {}", host.name, failure.reason, advice_for_owner(host))
+        }
+        _ => format!("the pushed files cannot be loaded here: {}", failure.public()),
     })?;
     host.cluster.note(false, &format!("{} restored {changes}: {text}", host.name));
 
@@ -338,6 +347,7 @@ fn ask_for_heads(host: &Host, own: &Versions) -> Result<Vec<(String, Answer)>> {
         let ask = || host.cluster.open(&name)?.ask(Request::Heads(version::ids(own)));
         let answer = match (standing == Standing::Running).then(ask) {
             Some(Ok(Reply::Heads(heads))) => Answer::Heads(heads),
+            Some(Ok(Reply::Untrusting(_))) => Answer::Untrusting,
             _ => Answer::None,
         };
         answers.push((name, answer));

@@ -32,7 +32,12 @@ impl Host<'_> {
         if self.scope.paths.iter().any(|it| it == path) {
             return Ok(());
         }
-        Err(format!("files.paths on {} does not list {}", self.name, path.display()))
+        let listed = crate::words::some(&self.scope.paths);
+        Err(format!(
+            "files.paths on {} does not list {}, but only {listed}: name one of these, or change the list with `files trust --path`",
+            self.name,
+            path.display()
+        ))
     }
 
     pub(crate) fn owns_vip(&self) -> Result<bool> {

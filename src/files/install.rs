@@ -66,9 +66,11 @@ pub(crate) struct Guard {
     /// At most half of these may go, or one.
     pub most_of: Sites,
     /// None of these may go, or get a certificate that ends earlier.
-    pub all_of: Sites,
-    /// nginx serves these, but an edit has removed them, which this change would load.
-    pub edited_away: Sites,
+    all_of: Sites,
+    /// None of these may go. nginx serves them, but an edit has removed them, which this change would load.
+    edited_away: Sites,
+    /// The change would let clients get edits whose push has failed.
+    loads_refused_edits: bool,
 }
 
 impl Guard {
@@ -79,23 +81,32 @@ impl Guard {
         self.all_of.extend(before.cloned().unwrap_or_default());
     }
 
-    /// Keeps a VIP's owner from loading an edit that removes a site, on the occasion of another change.
-    pub(crate) fn protect_running(&mut self, host: &Host, before: Option<&Sites>) {
-        self.edited_away = host.service.running_sites();
-        self.edited_away.retain(|label, _| before.is_some_and(|sites| !sites.contains_key(label)));
+    /// Keeps a host that has edits from loading harmful ones, on the occasion of another change. A backup may lose some sites.
+    pub(crate) fn protect_running(&mut self, host: &Host, before: Option<&Sites>) -> Result<()> {
+        let (running, is_owner) = (host.service.running_sites(), host.owns_vip()?);
+        if let Some(before) = before.filter(|before| is_owner || loss_of_most(&running, before).is_some()) {
+            self.edited_away = running;
+            self.edited_away.retain(|label, _| !before.contains_key(label));
+        }
+
+        let store = Store::open(host.disk)?;
+        if let Some((path, refused)) = store.notes().refused.filter(|_| is_owner) {
+            let present = Present::read(host, &store, &path);
+            self.loads_refused_edits =
+                present.is_ok_and(|it| it.list.digest() == refused && !it.edits().is_empty());
+        }
+        Ok(())
     }
 
     fn check(&self, after: &Sites) -> Result<(), Failure> {
-        let (all, kept) = (names(&self.most_of), names(after));
-        let gone: Vec<&str> = all.difference(&kept).copied().collect();
-        if gone.len() >= 2 && 2 * gone.len() > all.len() {
-            let text = format!(
-                "would lose {} of its {} sites: {}",
-                gone.len(),
-                all.len(),
-                and_more(gone[0], gone.len())
-            );
-            return Err(Failure::new(Blame::Removal, text));
+        if let Some(loss) = loss_of_most(&self.most_of, after) {
+            return Err(Failure::new(Blame::Removal, format!("would lose {loss}")));
+        }
+        if self.loads_refused_edits {
+            return Err(Failure::new(
+                Blame::Host,
+                "owns a VIP, and would load edits whose push has failed".into(),
+            ));
         }
 
         for (label, ends) in self.all_of.iter().filter(|(label, _)| is_named(label)) {
@@ -108,13 +119,20 @@ impl Guard {
         }
 
         match self.edited_away.keys().find(|label| is_named(label) && !after.contains_key(*label)) {
-            Some(label) => Err(Failure::new(
-                Blame::Host,
-                format!("owns a VIP, and would load an edit that removes {label}"),
-            )),
+            Some(label) => {
+                Err(Failure::new(Blame::Host, format!("would load an edit of its own that removes {label}")))
+            }
             None => Ok(()),
         }
     }
+}
+
+/// Says which sites go, if they are at least two, and more than half.
+fn loss_of_most(before: &Sites, after: &Sites) -> Option<String> {
+    let (all, kept) = (names(before), names(after));
+    let gone: Vec<&str> = all.difference(&kept).copied().collect();
+    let is_most = gone.len() >= 2 && 2 * gone.len() > all.len();
+    is_most.then(|| format!("{} of its {} sites: {}", gone.len(), all.len(), and_more(gone[0], gone.len())))
 }
 
 fn is_named(label: &str) -> bool {
@@ -130,7 +148,7 @@ fn names(sites: &Sites) -> BTreeSet<&str> {
 pub(crate) struct Failure {
     pub blame: Blame,
     /// What any host may learn.
-    reason: String,
+    pub reason: String,
     rejection: Option<Box<Rejection>>,
     /// How it was taken back, as the end of a sentence.
     outcome: String,

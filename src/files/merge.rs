@@ -1,7 +1,7 @@
 //! Combines the changes of two lists, file by file.
 
 use crate::scope::{certificate_of, is_bookkeeping, is_within};
-use crate::tree::{Kind, List, ancestors};
+use crate::tree::{Kind, List, TOP, ancestors};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -67,7 +67,9 @@ fn give_directories(list: &mut List, ours: &List, theirs: &List) -> BTreeSet<Str
 
 /// The names in which the lists differ, as far as that counts.
 pub(crate) fn edits<'a>(root: &Path, base: &'a List, list: &'a List) -> Vec<&'a str> {
-    base.differences(list).into_iter().filter(|name| !is_bookkeeping(root, name)).collect()
+    // The path itself may only have been made for those files.
+    let counts = |name: &&str| !is_bookkeeping(root, name) && (*name != TOP || !base.0.is_empty());
+    base.differences(list).into_iter().filter(counts).collect()
 }
 
 /// The number of files and links that `new` lacks, and the number of all in `old`.
@@ -95,7 +97,7 @@ pub(crate) fn removal_of_most(root: &Path, old: &List, new: &List) -> Option<Str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::{Entry, TOP};
+    use crate::tree::Entry;
 
     /// Each word is `directory` or `link=target`.
     fn list(words: &str) -> List {

@@ -132,7 +132,7 @@ pub struct Offer {
     pub force: bool,
     /// It only reloads nginx for a new version.
     pub is_renewal: bool,
-    /// The paths in which the receiver's version is no ancestor of the pusher's.
+    /// The paths in which the receiver's version is not an ancestor of the pusher's.
     pub foreign: BTreeSet<PathBuf>,
 }
 

@@ -123,9 +123,9 @@ pub(crate) fn last_push(history: &History, paths: &[PathBuf]) -> Result<Vec<(Pat
         let serial = last.iter().map(|(_, record)| record.origin.serial).max();
         last.retain(|(path, record)| Some(record.origin.serial) == serial && !is_certbots(path));
     }
-    last.retain(|(_, record)| record.before.is_some());
+    last.retain(|(_, record)| record.before.as_ref().is_some_and(|before| *before != record.tree));
     if last.is_empty() || last.len() < paths.len() {
-        return Err("the last push has no earlier version, or has only changed certificates: see `haclusterd files history`".into());
+        return Err("the last push was the first one, or has only changed certificates or forks: choose a version of `haclusterd files history` with --to".into());
     }
     Ok(last)
 }

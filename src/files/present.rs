@@ -73,8 +73,12 @@ impl Present {
         Ok(Change { path: self.path.clone(), before, after })
     }
 
+    /// What an operator must restore for these names. That is the whole directory, if it was deleted.
     pub(crate) fn files(&self, names: &BTreeSet<String>) -> Vec<PathBuf> {
-        names.iter().map(|name| full(&self.path, name)).collect()
+        let is_deleted = |dir: &&str| self.base.has_directory(dir) && !self.list.0.contains_key(*dir);
+        let tops: BTreeSet<&str> =
+            names.iter().map(|name| ancestors(name).find(is_deleted).unwrap_or(name)).collect();
+        tops.into_iter().map(|name| full(&self.path, name)).collect()
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::Result;
 use crate::host::{Host, Link, Unreached, locked};
 use crate::message::{Outline, Reply, Request, Source};
+use crate::present::Present;
 use crate::store::Store;
 use crate::tree::{Contents, Digest, List, Tree};
 use crate::version::{Version, records_of};
@@ -37,7 +38,10 @@ fn find(host: &Host, path: &Path, source: &Source) -> Result<(Tree, Option<Versi
     let store = Store::open(host.disk)?;
     let lacks = || format!("{} lacks that version of {}", host.name, path.display());
     match source {
-        Source::Disk => Ok((host.disk.read(path, host.scope)?.tree, None)),
+        Source::Disk => {
+            let present = Present::read(host, &store, path)?;
+            Ok((Tree::new(host.scope.shared(path, &present.list), &present.contents)?, None))
+        }
         Source::Version => {
             let version = locked(host.memory).version(path).cloned().ok_or_else(lacks)?;
             Ok((store.required_tree(&version.tree)?, Some(version)))

@@ -58,6 +58,16 @@ impl Session {
         self.pushed = lists;
     }
 
+    /// Remembers that this host's edits of nginx's files have broken a site.
+    pub(crate) fn note_refusal(&self, host: &Host) -> Result<()> {
+        let refused = main_path(host.scope.paths.iter())
+            .and_then(|path| Some((path.clone(), self.pushed.get(path)?.digest())));
+        if refused.is_some() {
+            Store::open(host.disk)?.change_notes(|notes| notes.refused = refused)?;
+        }
+        Ok(())
+    }
+
     pub fn answer(&mut self, host: &Host, request: Request) -> Reply {
         let is_offer = matches!(request, Request::Offer(_));
         let reply = self.reply(host, request).unwrap_or_else(Reply::Refused);
@@ -260,8 +270,8 @@ impl Session {
             if sends_sites { host.service.running_sites() } else { before.cloned().unwrap_or_default() };
         if assessment.discards && host.owns_vip()? {
             guard.protect_all(host, before);
-        } else if assessment.keeps_edits && !sends_sites && host.owns_vip()? {
-            guard.protect_running(host, before);
+        } else if assessment.keeps_edits && !sends_sites {
+            guard.protect_running(host, before)?;
         }
         Ok(guard)
     }

@@ -65,6 +65,8 @@ struct State {
 pub(crate) struct Notes {
     /// The running hosts that this one's last renewal has not reached, and that are not known to have it since.
     pub unsent_to: BTreeSet<String>,
+    /// A path, and the digest of the list that its disk had when a push of it broke a site.
+    pub refused: Option<(PathBuf, Digest)>,
     /// The hosts that do not trust this one, as the operator has accepted.
     pub untrusting: BTreeSet<String>,
 }

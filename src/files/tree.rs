@@ -116,7 +116,7 @@ impl List {
             if [name, target].iter().any(|it| it.len() > MAX_NAME || it.contains(char::is_control)) {
                 let path = root.join(name);
                 return Err(format!(
-                    "{path:?} has a control character or more than {MAX_NAME} bytes: rename it"
+                    "the name {path:?} has a control character or is longer than {MAX_NAME} bytes: rename it"
                 ));
             }
             if entry.mode & !MODE_BITS != 0 {

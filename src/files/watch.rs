@@ -7,7 +7,7 @@ use crate::message::{Head, Heads, Outline};
 use crate::present::Present;
 use crate::scope::{is_bookkeeping, is_certbots};
 use crate::store::Store;
-use crate::tree::{Digest, Tree, full};
+use crate::tree::{Digest, TOP, Tree, full};
 use crate::version::{self, History, Origin, Record, Version, Versions};
 use crate::{Result, merge, problems, words};
 use haclusterd_proto::files::Occasion;
@@ -291,7 +291,9 @@ fn facts_of(present: &Present) -> DiskFacts {
     let mut names = edits.clone();
     names.retain(|name| !is_directory(name) || edits.iter().all(|it| is_directory(it)));
     DiskFacts {
-        digest: list.filtered(|name| !is_bookkeeping(path, name)).digest(),
+        digest: list
+            .filtered(|name| !is_bookkeeping(path, name) && (name != TOP || !base.0.is_empty()))
+            .digest(),
         edits: (!edits.is_empty()).then(|| words::some(names.iter().map(|name| full(path, name)))),
         removes: merge::removals(path, base, list).0 > 0,
     }

@@ -198,7 +198,7 @@ impl Story {
         let report = self.world.run(at, command);
         let printed = admin::printed(&report);
         self.log.extend(printed.lines().map(|line| format!("    {line}")));
-        self.message = Some((at, printed)).filter(|_| !is_ok(&report) && self.world.get(at).is_running);
+        self.message = (!is_ok(&report) && self.world.get(at).is_running).then_some((at, printed));
         self.end(&before, Some((at, command, &report)), is_advised);
     }
 
@@ -378,7 +378,7 @@ impl Story {
                 if sends_version && printed.contains("nginx refuses") {
                     return;
                 }
-                next = Some((at, printed)).filter(|_| !is_ok(&report));
+                next = (!is_ok(&report)).then_some((at, printed));
             }
         }
 

@@ -2,7 +2,7 @@
 //!
 //! * `jobs`: runs the rules on threads. `worker` gives them the other hosts, and `nginx` this host's nginx.
 //! * `rounds`: compares the hosts every few seconds.
-//! * `conversations`: checks who is at the other end, and answers.
+//! * `conversations`: checks the key at the other end, and answers.
 //!
 //! The cluster's voters decide nothing here. Each conversation needs a connection whose key is a member's, and is in this host's own file.
 
@@ -21,9 +21,9 @@ use crate::config::files::Files;
 use crate::engine::Input;
 use crate::io::checks::nginx::Reloader;
 use crate::io::cluster::identity::random;
-use crate::io::files::places;
+use crate::io::files::places::{self, Places};
 use crate::io::locked;
-use haclusterd_files::host::Host;
+use haclusterd_files::host::{Host, Sites};
 use haclusterd_files::watch::Memory;
 use haclusterd_files::{catch_up, diff, push, reader};
 use haclusterd_proto::document::Member;
@@ -34,7 +34,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Notify;
 
 /// Number of pushes whose reports are kept for their commands.
@@ -48,6 +48,8 @@ pub(super) struct SharedFiles {
     /// Held for a whole push, a restore or a round.
     turn: Arc<tokio::sync::Mutex<()>>,
     memory: Mutex<Memory>,
+    /// When this daemon has last reloaded nginx, and with which sites.
+    reloaded: Mutex<Option<(SystemTime, Sites)>>,
     /// Wakes the task of the rounds.
     news: Notify,
     /// The operator has run `clear-failures` since the last round.
@@ -98,6 +100,7 @@ impl SharedFiles {
             settings: Mutex::new(Arc::new(Settings::new(config))),
             turn: Arc::default(),
             memory: Mutex::default(),
+            reloaded: Mutex::default(),
             news: Notify::new(),
             is_cleared: AtomicBool::new(false),
             pushes: Mutex::default(),
@@ -140,9 +143,10 @@ impl SharedFiles {
             FilesRequest::Scope(names) => Ok(FilesResponse::Scope(self.scope_of_others(&names).await)),
             FilesRequest::Reads => Ok(FilesResponse::Reads(self.reads().await)),
             FilesRequest::Push(options) => self.start(move |host, report| push::run(host, &options, report)),
-            FilesRequest::Restore(options) => {
-                self.start(move |host, report| catch_up::restore(host, &options, report))
-            }
+            FilesRequest::Restore(mut options) => self.start(move |host, report| {
+                options.files.extend(Places::new(host.scope).targets_of_links(&options.files));
+                catch_up::restore(host, &options, report);
+            }),
             FilesRequest::Progress(id) => {
                 let report =
                     locked(&self.pushes).iter().find(|it| it.0 == id).map(|it| locked(&it.1).clone());

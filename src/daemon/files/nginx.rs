@@ -4,6 +4,7 @@ use super::worker::Worker;
 use crate::io::checks::nginx::{self, Tested, Visits};
 use crate::io::files::places::{Place, Places};
 use crate::io::files::read::Stamp;
+use crate::io::locked;
 use crate::io::sys::local;
 use haclusterd_files::host::{Rejection, Service, Sites};
 use haclusterd_files::message::Inspection;
@@ -100,15 +101,27 @@ impl Service for Nginx<'_> {
     fn reload(&self) -> Result<bool, Rejection> {
         let tested = self.tested().ok_or_else(|| self.reject("the files were not tested".into()))?;
         let reloader = self.worker.files.nginx();
-        self.worker.wait(async move { reloader.reload(&tested).await }).map_err(|error| self.reject(error))
+        let sites = nginx::sites_of(&tested.info);
+        let runs = self
+            .worker
+            .wait(async move { reloader.reload(&tested).await })
+            .map_err(|error| self.reject(error))?;
+        *locked(&self.worker.files.reloaded) = Some((SystemTime::now(), sites));
+        Ok(runs)
     }
 
     fn running_sites(&self) -> Sites {
         let (reports, mut running) = (&self.worker.files.reports, Sites::new());
         let mut add = |(socket, name, tls): (SocketAddr, &str, Tls)| {
-            drop(running.insert(sites::label(name, socket.port()), tls.ends()))
+            running.insert(sites::label(name, socket.port()), tls.ends());
         };
         let Some(loaded_at) = self.loaded_at() else { return running };
+        // The survey takes some seconds after a reload.
+        if let Some((_, sites)) =
+            locked(&self.worker.files.reloaded).as_ref().filter(|(at, _)| loaded_at <= *at)
+        {
+            return sites.clone();
+        }
 
         // A new daemon surveys the disk, or fails to. Then only the stored survey says what nginx has loaded.
         match reports.own_survey().filter(|_| reports.loaded_instead_of_survey().is_none()) {

@@ -133,7 +133,7 @@ impl Push<'_> {
                 |plan| {
                     let mut names =
                         plan.changes.changed.iter().chain(&plan.changes.added).chain(&plan.changes.removed);
-                    names.any(|name| full(&plan.changes.path, name) == *file)
+                    names.any(|name| full(&plan.changes.path, name).starts_with(file))
                 },
             )
         };
@@ -161,7 +161,7 @@ impl Push<'_> {
         }
     }
 
-    /// The sites whose answers must not get worse on this host, whose files are the new ones already: those that all others have.
+    /// The sites whose answers must not get worse on this host, whose files are the new ones already: those that any other has.
     /// Also reports those that the push removes.
     fn compared_sites(&self) -> Option<BTreeSet<String>> {
         let others =
@@ -172,8 +172,9 @@ impl Push<'_> {
         let is_current =
             |path| others().all(|it| it.ready.versions.get(path) == own.ready.versions.get(path));
         let sends_all = !self.options.undo && !own.has_edits && self.host.scope.paths.iter().all(is_current);
-        if let Some(after) =
-            own.ready.sites.as_ref().filter(|_| sends_all && others().any(|it| !it.has_edits))
+        let unedited = others().filter(|it| !it.has_edits).filter_map(|it| it.ready.sites.clone());
+        if let (Some(before), Some(after)) = (unedited.reduce(|all, more| &all & &more), &own.ready.sites)
+            && sends_all
         {
             locked(self.report).removed_sites = before.difference(after).cloned().collect();
         }
@@ -199,7 +200,11 @@ impl Push<'_> {
                     self.parties.finish(at, &text);
                 }
                 Ok(Reply::Failed(failed)) if failed.blame == Blame::Host || self.lags(at) => {
-                    self.parties.fail(at, &failed, "; it keeps its version");
+                    self.parties.fail(
+                        at,
+                        &failed,
+                        "; it goes without this push, because the cause may be in its own files",
+                    );
                 }
                 Ok(Reply::Failed(failed)) => return Err(self.take_back(at, &failed, may_have_spread)),
                 Ok(other) => self.parties.leave_out(at, StepState::Failed, &other.unexpected().to_string()),
@@ -227,6 +232,9 @@ impl Push<'_> {
     fn take_back(&mut self, at: usize, failed: &Failed, may_have_spread: bool) -> String {
         self.parties.fail(at, failed, "");
         let is_restored = self.parties.undo();
+        if failed.blame == Blame::Answer {
+            self.parties.note_refusal();
+        }
 
         let mut advice = match failed.blame {
             Blame::Answer => "; to accept that answer, add --force".into(),

@@ -156,6 +156,11 @@ impl<'a> Parties<'a> {
         self.own.set_pushed(lists);
     }
 
+    /// See [`Session::note_refusal`].
+    pub(super) fn note_refusal(&mut self) {
+        self.reasons.extend(self.own.note_refusal(self.host).err());
+    }
+
     /// Among equal hosts, this one comes last, because its edits are known to fit it.
     pub(super) fn put_owners_last(&mut self) {
         self.all.sort_by_key(|party| (party.owns_vip, party.name == self.host.name));
@@ -316,7 +321,7 @@ impl<'a> Parties<'a> {
         if out.is_empty() {
             return Ok(());
         }
-        Err(format!("the push has not reached {}; see `haclusterd status`", out.join(", ")))
+        Err(format!("the push does not reach {}", out.join(", ")))
     }
 
     pub(super) fn step(&mut self, at: usize, state: StepState, text: &str) {

@@ -2,14 +2,15 @@
 
 use super::Push;
 use crate::host::locked;
-use crate::message::Source;
+use crate::message::{Blame, Failed, Source};
 use crate::plan::{self, Lineage, Plan};
 use crate::present::Present;
 use crate::store::Store;
 use crate::tree::{Digest, List, full};
 use crate::version::{self, History, Origin};
 use crate::{Result, reader, words};
-use haclusterd_proto::files::{Occasion, Step, StepState};
+use haclusterd_proto::files::Occasion;
+use haclusterd_proto::sites::and_more;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
@@ -43,6 +44,18 @@ impl Push<'_> {
             Vec::new()
         };
         lineages.retain(|(path, _)| undone.is_empty() || undone.iter().any(|it| it.0 == *path));
+
+        for (path, record) in &undone {
+            let first =
+                record.first_change.as_ref().map(|name| format!(": {}", and_more(name, record.changes)));
+            let note = format!(
+                "this undoes version {} of {}{}",
+                record.label(&history[path]),
+                path.display(),
+                first.unwrap_or_default()
+            );
+            locked(self.report).notes.push(note);
+        }
 
         let mut pushed = BTreeMap::new();
         for (path, lineage) in &lineages {
@@ -108,11 +121,10 @@ impl Push<'_> {
     }
 
     /// Refuses edits that fail their test here, before any other host tries them.
-    fn check_own_files(&self, store: &Store, lineages: &Lineages) -> Result<()> {
-        let has_passed = self.parties.all().any(|it| it.name == self.host.name && it.ready.sites.is_some());
-        if has_passed || self.options.undo || self.is_renewal {
-            return Ok(());
-        }
+    fn check_own_files(&mut self, store: &Store, lineages: &Lineages) -> Result<()> {
+        let has_failed =
+            self.parties.all().position(|it| it.name == self.host.name && it.ready.sites.is_none());
+        let Some(own) = has_failed.filter(|_| !self.options.undo && !self.is_renewal) else { return Ok(()) };
 
         // The cause may be a version that this host has missed, or an edit that stays here.
         for path in &self.host.scope.paths {
@@ -126,17 +138,9 @@ impl Push<'_> {
         }
 
         let Err(rejection) = self.host.service.test() else { return Ok(()) };
-        let step = Step {
-            host: self.host.name.into(),
-            state: StepState::Refused,
-            text: rejection.whole,
-            took_ms: 0,
-        };
-        locked(self.report).steps.push(step);
-        Err(format!(
-            "{}\nrepair the files and push again, or drop the edits with `haclusterd files restore`",
-            rejection.public
-        ))
+        let failed = Failed { text: rejection.public, whole: Some(rejection.whole), blame: Blame::Files };
+        self.parties.fail(own, &failed, "");
+        Err("repair the files and push again, or drop the edits with `haclusterd files restore`".into())
     }
 
     /// The list with this digest, from any host that has it. Its contents are added to those of the push.

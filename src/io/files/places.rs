@@ -40,6 +40,15 @@ impl<'a> Places<'a> {
             Place::Outside(real)
         }
     }
+
+    /// The shared files to which these lead, if they are links. An edit by way of `sites-enabled` is in such a file.
+    pub(crate) fn targets_of_links(&self, files: &[PathBuf]) -> Vec<PathBuf> {
+        let places =
+            files.iter().filter(|file| file.is_symlink() && file.is_file()).map(|link| self.of(link));
+        places
+            .filter_map(|place| if let Place::Shared(target) = place { Some(target) } else { None })
+            .collect()
+    }
 }
 
 fn identity(dir: &Path) -> Option<(u64, u64)> {

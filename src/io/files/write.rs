@@ -7,7 +7,7 @@ use haclusterd_files::tree::{Entry, Kind, List, TOP, Tree};
 use nix::unistd::{Group, User};
 use rustix::fs::{self as sys, AtFlags, Gid, Mode, OFlags, Uid};
 use rustix::io::Errno;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
 use std::os::fd::OwnedFd;
@@ -48,7 +48,7 @@ pub(super) fn size_of<'a>(list: &List, names: impl IntoIterator<Item = &'a str>)
     entries.map(|entry| BLOCK + if let Kind::File { size, .. } = entry.kind { size } else { 0 }).sum()
 }
 
-/// Fails unless the disk of this directory, which need not exist, has room for so many bytes.
+/// Fails unless the disk of this directory, which need not exist, has room for this many bytes.
 pub(super) fn check_room(dir: &Path, bytes: u64) -> Result<(), String> {
     let Some(room) = dir.ancestors().find_map(|it| sys::statvfs(it).ok()) else { return Ok(()) };
     // Some file systems report no numbers.
@@ -109,9 +109,8 @@ impl Writer<'_> {
     /// Like [`parent`], and notes the file system.
     fn parent<'n>(&mut self, name: &'n str) -> io::Result<(OwnedFd, &'n str)> {
         let (dir, last) = parent(&self.top, name)?;
-        let disk = sys::fstat(&dir)?.st_dev;
-        if !self.disks.contains_key(&disk) {
-            self.disks.insert(disk, dir.try_clone()?);
+        if let btree_map::Entry::Vacant(entry) = self.disks.entry(sys::fstat(&dir)?.st_dev) {
+            entry.insert(dir.try_clone()?);
         }
         Ok((dir, last))
     }

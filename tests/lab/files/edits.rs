@@ -52,7 +52,7 @@ fn broken_edit_only_keeps_the_push_from_its_own_host_until_it_is_restored() {
         write_site(&lab.nodes[0], "return 200 v2;");
         let push = lab.nodes[0].run(&["files", "push"]);
         assert!(
-            said(&push).contains("b.site:1; restored; it keeps its version") && !push.status.success(),
+            said(&push).contains("b.site:1; restored; it goes without this push") && !push.status.success(),
             "{push:?}"
         );
         assert_eq!([1, 2, 3].map(|host| served(&lab, host)), ["v2", "v1", "v2"]);
@@ -144,15 +144,55 @@ fn history_keeps_at_least_twenty_versions() {
 fn new_site_of_the_only_running_host_may_answer_with_an_error() {
     in_parallel(|| {
         let lab = sharing(1);
-        add_site(&lab.nodes[0], "b");
-        lab.nodes[0].must(&["files", "push"]);
-        lab.until("the sites are listed", |lab| said(&lab.nodes[0].run(&["sites"])).contains("b.test:80"));
         fs::write(
             shared(&lab.nodes[0]).join("api.site"),
             "server { listen 80; server_name api.test; return 401; }",
         )
         .unwrap();
-        ends(&lab, 1, "files push", 0, "2 sites answer as before");
+        ends(&lab, 1, "files push", 0, "1 site answers as before");
+    });
+}
+
+#[test]
+fn push_from_elsewhere_loads_no_refused_edit_on_the_owner_and_no_deleted_directory_on_a_backup() {
+    in_parallel(|| {
+        let lab = sharing(3);
+        let (owner, backup, pusher) = (&lab.nodes[0], &lab.nodes[1], &lab.nodes[2]);
+        ["b", "c", "d"].iter().for_each(|name| add_site(pusher, name));
+        pusher.must(&["files", "push"]);
+        ["b", "c", "d"]
+            .iter()
+            .for_each(|name| fs::remove_file(shared(backup).join(format!("{name}.site"))).unwrap());
+        fs::write(shared(pusher).join("new"), "1").unwrap();
+        ends(&lab, 3, "files push", 1, "lb2  would load an edit of its own that removes b.test:80");
+        backup.must(&["files", "restore"]);
+
+        write_site(owner, "return 502;");
+        ends(&lab, 1, "files push", 1, "now answers 502");
+        let workers = owner.nginx.workers();
+        fs::write(shared(pusher).join("new"), "2").unwrap();
+        ends(&lab, 3, "files push", 1, "lb1  owns a VIP, and would load edits whose push has failed");
+        assert_eq!(owner.nginx.workers(), workers);
+
+        owner.must(&["files", "restore"]);
+        assert_eq!(fs::read_to_string(shared(owner).join("new")).unwrap(), "2");
+    });
+}
+
+#[test]
+fn restore_follows_a_link_and_diff_hides_the_directories_of_a_hosts_own_files() {
+    in_parallel(|| {
+        let lab = sharing(2);
+        std::os::unix::fs::symlink("a.site", shared(&lab.nodes[0]).join("link")).unwrap();
+        lab.nodes[0].must(&["files", "push"]);
+        for node in &lab.nodes {
+            fs::create_dir_all(shared(node).join("own/.git")).unwrap();
+        }
+        assert_eq!(lab.nodes[0].must(&["files", "diff", "lb2"]), "");
+
+        write_site(&lab.nodes[1], "return 200 v2;");
+        lab.nodes[1].must(&["files", "restore", "/mnt/link"]);
+        assert!(has(&lab.nodes[1], "v1"));
     });
 }
 

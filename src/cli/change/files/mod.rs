@@ -256,8 +256,8 @@ fn restore(Restore { files, force, format }: &Restore, paths: &Paths) -> Result<
     progress::follow(FilesRequest::Restore(options), true, format.output, &paths.socket)?;
 
     // The hook belongs to its host, so no version has it.
-    let shared = paths.load().ok().and_then(|config| config.files).filter(shares_certificates);
-    shared.map_or(Ok(()), |files| prepare_certbot(Some(&files)))
+    let shared = paths.load().ok().and_then(|config| config.files);
+    shared.filter(shares_certificates).map_or(Ok(()), |files| prepare_certbot(Some(&files)))
 }
 
 /// `kind`: says whether this is an undo, and to which version.

@@ -38,10 +38,8 @@ pub(super) fn run(args: &Trust, paths: &Paths) -> Result<(), u8> {
     new.dedup();
 
     let before = paths.load().map_err(|error| fail(&error))?.files;
-    let known = match &before {
-        Some(files) => Some(files.scope.clone()),
-        None => scope_of_others(&args.nodes, &paths.socket)?,
-    };
+    let of_others = scope_of_others(&args.nodes, &paths.socket)?;
+    let known = before.as_ref().map(|files| files.scope.clone()).or(of_others.clone());
     let is_default = known.is_none() && args.paths.is_empty();
     let mut scope =
         known.unwrap_or(Scope { paths: vec![NGINX_PATH.into(), CERTBOT_PATH.into()], ignore: Vec::new() });
@@ -57,6 +55,7 @@ pub(super) fn run(args: &Trust, paths: &Paths) -> Result<(), u8> {
 
     let hosts = listed(files.trusted.iter().map(|it| format!("{} (key {:.10}…)", it.name, it.key)));
     let shared = listed(files.scope.paths.iter().map(|path| printable(&path.to_string_lossy())));
+    let next = next_step(before.as_ref(), &files, of_others.as_ref());
     let losses = before.map(|before| losses(&before, &files)).unwrap_or_default();
     let question = format!(
         "{losses}{hosts} can then read and replace {shared} here,\nand so run anything as root. Go on?"
@@ -69,9 +68,7 @@ pub(super) fn run(args: &Trust, paths: &Paths) -> Result<(), u8> {
     file::set_files(&paths.config, &files, reload).map_err(|why| fail(&why))??;
     prepare_certbot(Some(&files))?;
     print::text(&format!(
-        "{} (key {:.10}…) shares {shared} with {hosts}\n{losses}{outside}Next: do the same on the other hosts. If they have got a \
-         push already, run `haclusterd files restore` on each new host.\nOtherwise, run `haclusterd files push --overwrite` on the \
-         host with the right files.\n",
+        "{} (key {:.10}…) shares {shared} with {hosts}\n{losses}{outside}{next}",
         own.name, own.key
     ));
     Ok(())
@@ -133,6 +130,23 @@ fn read_outside(scope: &Scope, is_default: bool, socket: &Path) -> Result<String
     let first = Vec::from_iter(outside.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
     let files = and_more(&first, outside.len().saturating_sub(MAX_NAMED) + 1);
     Ok(format!("nginx also reads these files, which are not shared unless you add a --path: {files}\n"))
+}
+
+/// `of_others`: what the named hosts share, if one trusts this host.
+fn next_step(before: Option<&Files>, after: &Files, of_others: Option<&Scope>) -> String {
+    let as_set = |scope: &Scope| BTreeSet::from_iter(scope.paths.clone());
+    if let Some(theirs) = of_others.filter(|theirs| as_set(theirs) != as_set(&after.scope)) {
+        let options = String::from_iter(
+            theirs.paths.iter().map(|path| format!(" --path {}", printable(&path.to_string_lossy()))),
+        );
+        return format!("Next: give all hosts the same paths. Another host has{options}\n");
+    }
+    match before {
+        Some(before) if as_set(&before.scope) == as_set(&after.scope) => String::new(),
+        Some(_) => "Next: when all hosts have these paths, run `haclusterd files push` on the one with the right files.\n".into(),
+        None => "Next: let the other hosts trust this one. If they have got a push already, run `haclusterd files restore` here.\n\
+                 Otherwise, run `haclusterd files push --overwrite` on the host with the right files.\n".into(),
+    }
 }
 
 /// A line for each thing that the new list of paths ends.

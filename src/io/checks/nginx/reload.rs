@@ -90,7 +90,7 @@ impl Reloader {
         spawn_blocking(oldest).await.ok()?
     }
 
-    /// Makes nginx load its files, and waits until its old workers accept no more connections. Returns false if it does not run.
+    /// Makes nginx load its files, and waits until its old workers no longer accept connections. Returns false if it does not run.
     ///
     /// A reload only counts once there are new workers: nginx can refuse files that pass its test, such as a changed
     /// `limit_req_zone`, and only says so in its log.
