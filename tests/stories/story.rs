@@ -21,6 +21,8 @@ pub struct Story {
     serial: u32,
     /// The last output of a command that has failed, and its host.
     message: Option<(usize, String)>,
+    /// The next command loses a host late, when that may have the new version already.
+    loses_a_host: bool,
     pub log: Vec<String>,
     /// Those of [`guarantees::SITUATIONS`] that it has had.
     pub seen: BTreeSet<&'static str>,
@@ -34,7 +36,15 @@ impl Story {
             ignore: Vec::from_iter(rng.bool().then(|| "bans".parse().unwrap())),
         });
         let world = World::new(scopes.collect());
-        Story { rng, world, serial: 0, message: None, log: Vec::new(), seen: BTreeSet::new() }
+        Story {
+            rng,
+            world,
+            serial: 0,
+            message: None,
+            loses_a_host: false,
+            log: Vec::new(),
+            seen: BTreeSet::new(),
+        }
     }
 
     pub fn tell(&mut self) {
@@ -64,6 +74,7 @@ impl Story {
             14..18 => {
                 let other = self.rng.usize(self.world.all());
                 self.write(at, NGINX, "sites/shop.conf", &format!("502-on-h{other}"));
+                self.loses_a_host = self.rng.bool();
                 self.command(at, "push");
             }
             18..32 => {
@@ -221,7 +232,13 @@ impl Story {
         self.world.struck.take();
         self.world.all().for_each(|at| self.world.change(at).events.clear());
         let before = self.world.clone();
-        if self.rng.u8(..100) < percent {
+        if std::mem::take(&mut self.loses_a_host) {
+            self.world.fuse.set(Some(Fuse {
+                host: self.rng.usize(..2),
+                steps: self.rng.u32(10..25),
+                fault: Fault::IsCutOff,
+            }));
+        } else if self.rng.u8(..100) < percent {
             let (host, steps) = (self.rng.usize(self.world.all()), self.rng.u32(..45));
             let fault =
                 self.pick(&[Fault::DaemonDies, Fault::DaemonDies, Fault::PowerFails, Fault::IsCutOff]);
