@@ -513,8 +513,14 @@ impl Step<'_> {
         assert!(!is_ok(report), "guarantee 3: a push that has failed exits with 0");
         let mut world = self.after.clone();
         world.all().for_each(|at| world.change(at).side = 0);
-        world.rest();
+        let problems = world.rest();
         for at in world.all().filter(|at| before.is_clean(*at) && before.get(*at).is_running) {
+            // A host does not return by itself to files that break a site there. It reports that.
+            let old = before.pushed(at).configuration(&format!("h{at}"));
+            let is_reported = problems.iter().any(|(host, it)| *host == at && it.code == "files_outdated");
+            if is_reported && !old.is_ok_and(|sites| sites.values().all(|site| site.works)) {
+                continue;
+            }
             assert_eq!(
                 world.pushed(at),
                 before.pushed(at),
