@@ -12,8 +12,10 @@ use std::fmt;
 pub struct Level(pub u8);
 
 impl Level {
-    /// The formats of release 0.6.0, the oldest level that a peer may have.
-    pub const OLDEST: Level = Level(5);
+    /// The oldest level that a peer may have.
+    pub const OLDEST: Level = Level(6);
+    /// The first release with [`Level::OLDEST`].
+    pub const OLDEST_RELEASE: &str = "0.7.0";
     /// Adds `vip.finish_ports`.
     pub const FINISH_PORTS: Level = Level(6);
     /// Adds the messages with which nodes compare the answers of their gateway.

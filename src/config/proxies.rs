@@ -76,7 +76,6 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::settings::level;
     use std::path::Path;
 
     fn config(cluster: &str, vip: &str, check: &str) -> Config {
@@ -146,14 +145,5 @@ mod tests {
             let config = config("", vip, check);
             assert_eq!(config.finish(&config.vips[0]).as_secs(), seconds, "{vip} {check}");
         }
-    }
-
-    #[test]
-    fn only_a_written_key_needs_a_level() {
-        let level = |vip| level::of_settings(&config("", vip, "kind = 'nginx'").shared_toml()).level.0;
-        assert_eq!(
-            [level(""), level("reset_delay = '3s'"), level("finish_ports = []"), level("ports = []")],
-            [5, 5, 6, 6]
-        );
     }
 }

@@ -5,7 +5,6 @@ use super::sites::{PRIVATE, Site};
 use super::verdicts::command;
 use haclusterd_engine::health::{CheckConfig, Outcome, Subject};
 use haclusterd_engine::{Config, Input};
-use haclusterd_proto::Level;
 use haclusterd_proto::cluster::{GatewayAnswer, Message};
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::summary::State;
@@ -164,11 +163,16 @@ fn check_that_has_lost_the_router_needs_all_its_answers_to_recover() {
     assert_eq!(site.owners(), [0, 1, 0]);
 }
 
-/// It would never report its answers.
+/// That node would never report an answer.
 #[test]
-fn check_is_a_plain_one_beside_a_node_of_the_last_release() {
+fn check_is_a_plain_one_beside_a_node_without_it() {
     let mut site = site(2, CHECKS[0]);
-    site.world.feed(0, Input::Level(site.world.id(1), Level::OLDEST));
+    site.world.adjust = |at, config| {
+        CHECKS[0](at, config);
+        config.checks.pop();
+    };
+    site.world.reload(1);
+    rounds(&mut site, 5, &[0], &[]);
 
     rounds(&mut site, 2, &[0], &[0]);
     assert_eq!(site.owners(), [0, 1]);

@@ -364,7 +364,7 @@ fn member_of_level_6_keeps_its_order_in_force() {
     let set_level = |site: &mut Site, level| {
         (0..3).for_each(|at| site.world.feed(at, Input::Level(site.world.id(3), level)));
     };
-    set_level(&mut site, Level::SITES);
+    set_level(&mut site, Level::OLDEST);
     share(&mut site, &[Files::Clean(2), Files::Edited(2, EDITED), Files::Clean(2)]);
     assert_eq!(order(&site, 3), ["n0", "n1", "n2", "n3"]);
 
@@ -555,19 +555,11 @@ fn vip_leaves_an_expired_certificate_unless_all_hosts_have_it() {
 }
 
 #[test]
-fn sites_do_not_count_beside_a_container_or_the_last_release() {
-    for is_container in [true, false] {
-        let mut site = cluster(one_vip(1, 3), by_number);
-        if is_container {
-            site.world.set_listing(2, Listing::Impossible);
-        } else {
-            for at in [0, 1] {
-                site.world.feed(at, Input::Level(site.world.id(2), Level::OLDEST));
-            }
-        }
-        reload(&mut site, 0, &[WWW, SHOP, ("new", VALID)], NEW);
-        assert_eq!(sites_of(&site, 0, 1), MemberSites { first_expiry: Some(9000), ..MemberSites::default() });
-    }
+fn sites_do_not_count_beside_a_container() {
+    let mut site = cluster(one_vip(1, 3), by_number);
+    site.world.set_listing(2, Listing::Impossible);
+    reload(&mut site, 0, &[WWW, SHOP, ("new", VALID)], NEW);
+    assert_eq!(sites_of(&site, 0, 1), MemberSites { first_expiry: Some(9000), ..MemberSites::default() });
 }
 
 #[test]

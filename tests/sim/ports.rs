@@ -6,7 +6,6 @@ use super::verdicts::status;
 use haclusterd_engine::health::Outcome;
 use haclusterd_engine::hooks::HookState;
 use haclusterd_engine::{Config, Input};
-use haclusterd_proto::Level;
 use haclusterd_proto::control::NodeCommand;
 use haclusterd_proto::summary::State;
 use haclusterd_sim::connections::Firewall;
@@ -286,22 +285,6 @@ fn unrelated_port_does_not_count_beside_written_ones() {
     let mut site = site(one_vip(1, 2), &[80, 8443], written);
     site.world.listen(0, &[80, 443, 8443]);
     site.stays(20 * SECOND, |site| site.is_ok() && site.status(1).ports == [80, 8443]);
-}
-
-#[test]
-fn closed_ports_only_grade_checks_until_all_members_have_the_level() {
-    let mut site = site(one_vip(1, 3), BOTH, by_number);
-    for at in 0..2 {
-        site.world.feed(at, Input::Level(site.world.id(2), Level::OLDEST));
-    }
-    site.run(3 * SECOND);
-
-    // Only port 80 may be tested with whole connections.
-    site.set_firewall([1], Firewall::NoHttps);
-    site.stays(40 * SECOND, Site::is_ok);
-
-    site.world.listen(0, &[]);
-    site.stays(10 * SECOND, |site| site.owners() == [0]);
 }
 
 fn not_binding(at: usize, config: &mut Config) {

@@ -563,8 +563,9 @@ catalog! {
     /// `is_pair`: that node and this one are the only two voters.
     TooOld { node: &'a str, is_pair: bool } = "release_too_old", Reporter {
         subject: node;
-        text: "{node} runs a release older than 0.6.0 and is refused{}: upgrade {node} to 0.6.0, or stop its daemon and \
+        text: "{node} runs a release older than {0} and is refused{1}: upgrade {node} to {0}, or stop its daemon and \
                then upgrade it to this release",
+            Level::OLDEST_RELEASE,
             if is_pair { ", so this node owns no VIP while it runs" } else { "" };
     }
     Unreadable { node: &'a str, what: &'a str, version: &'a str } = "release_unreadable", Reporter {

@@ -22,6 +22,7 @@ use crate::io::cluster::identity::{Identity, IdentityError, StoreError};
 use crate::io::cluster::state;
 use crate::io::fence;
 use crate::io::sys::local;
+use haclusterd_proto::Level;
 use haclusterd_proto::Role;
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use std::io::ErrorKind;
@@ -36,7 +37,7 @@ const CHECK_FAILED: u8 = 2;
 
 /// Find what would keep the daemon from starting, or would hurt at a reload.
 #[derive(Debug, Default, clap::Args)]
-#[command(after_help = "\
+#[command(after_help = format!("\
 Missing programs, users, interfaces and addresses are warnings, because they may
 be added later. If the daemon runs, the file is also tried as a reload tries it.
 
@@ -46,8 +47,8 @@ Exit codes:
   0  the files are valid
   1  a file has mistakes, belongs to a later release, or has an edit that the
      cluster settings contradict, or with which a VIP would lose its owner;
-     with --daemon, also if a running member has a release before 0.6.0
-  2  with --run: a health check fails that is not the role of a VIP")]
+     with --daemon, also if a running member has a release before {}
+  2  with --run: a health check fails that is not the role of a VIP", Level::OLDEST_RELEASE))]
 pub(crate) struct Args {
     /// Also run each health check once; this never moves a VIP
     #[arg(long)]

@@ -520,7 +520,7 @@ no VIP is configured on this node
         snapshot.events = (1..8).map(|age| sample::event(age * 5000, "something happened")).collect();
         assert_eq!(details(&snapshot, true), "\
 cluster 3f9a01bc5d6e7f8091a2b3c4d5e6f708  members 3/3 alive  voters 3/3 in contact (need 2)  mode quorum: at most one owner, by the lease of a majority
-releases 0.1.0 (lb1, lb2, lb3)  the cluster needs level 5
+releases 0.1.0 (lb1, lb2, lb3)  the cluster needs level 6
 VIP  OWNER  STATE   ADDRESSES                   IF    SINCE  LEASE  NEXT  TERM  ID                WHY
 web  lb1 *  active  10.0.0.100/24,fd00::100/64  eth0  4d2h   0.4s   lb2   7     00c0ffee00c0ffee  priority 150 > 100
 the cluster would survive the failure of any one node

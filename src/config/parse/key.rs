@@ -175,6 +175,7 @@ impl KeySpec {
 
     /// The level that all members must have before the cluster settings may have the key. Releases cannot ask each other
     /// which values they accept, so a new kind of value requires a new key too.
+    #[expect(dead_code, reason = "no key is newer than the oldest level")]
     const fn since(self, level: Level) -> KeySpec {
         KeySpec { level, ..self }
     }

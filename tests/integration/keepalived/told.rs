@@ -70,7 +70,7 @@ fn active_active_pair_keeps_its_priorities_and_needs_no_new_level() {
         };
         assert_eq!(hosts.each_ref().map(priorities), [[150, 100], [100, 150]]);
         assert_eq!(hosts[0].digest(), hosts[1].digest());
-        assert_eq!(level::of_settings(&hosts[0].shared_toml()).level.0, 5);
+        assert_eq!(level::of_settings(&hosts[0].shared_toml()).level.0, 6);
     }
 }
 

@@ -59,7 +59,7 @@ fn new_key_waits_for_all_members_and_undo_allows_a_rollback() {
         lab.nodes[1].set_config(&config);
 
         upgrade(&mut lab, 3);
-        assert!(stored(&lab, 3, "cluster.json").contains("\"level\":5"));
+        assert!(stored(&lab, 3, "cluster.json").contains("\"level\":6"));
         ends(&lab, 1, &apply, 0, "version 1");
         ends(&lab, 3, "status -o wide", 0, "the cluster needs level 8");
         lab.node(3).variables.clear();
@@ -73,7 +73,7 @@ fn new_key_waits_for_all_members_and_undo_allows_a_rollback() {
         ends(&lab, 3, "check", 0, "is valid");
         lab.node(3).restart();
         lab.until_ok(1..=3);
-        assert_eq!(status(&lab, 1)["cluster"]["level"], 5);
+        assert_eq!(status(&lab, 1)["cluster"]["level"], 6);
         ends(&lab, 4, &join, 0, "joined");
     });
 }

@@ -68,7 +68,7 @@ impl Recorded {
                 .collect()
         };
         assert_eq!(vips(&then), vips(&now));
-        assert_eq!(now["cluster"]["level"], 5);
+        assert_eq!(now["cluster"]["level"], 6);
         lab.until("the document has all keys", |lab| has_all_keys(lab, host));
     }
 
@@ -227,7 +227,7 @@ fn small_clusters_of_each_release_open_years_later() {
                 lab.until_owned_by(1);
                 assert_eq!(status(&lab, 1)["cluster"]["id"], recorded.status()["cluster"]["id"]);
                 lab.until("the document has all keys", |lab| has_all_keys(lab, 1));
-                assert_eq!(status(&lab, 1)["cluster"]["level"], 5);
+                assert_eq!(status(&lab, 1)["cluster"]["level"], 6);
             }
         }
     });

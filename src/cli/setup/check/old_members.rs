@@ -1,10 +1,10 @@
 //! Stops an upgrade from a release that this one does not work with. The packages and the Ansible role then keep the old daemon.
 
 use crate::io::api::control::ControlError;
+use haclusterd_proto::Level;
 use haclusterd_proto::control::{MemberState, Snapshot};
 
-/// The first two numbers of the oldest release that works in a cluster with this one.
-const OLDEST: (u32, u32) = (0, 6);
+const OLDEST: &str = Level::OLDEST_RELEASE;
 
 /// Why the running daemon must not be replaced yet. `answer`: its answer to the request for a snapshot.
 pub(super) fn refusal(answer: Result<&Snapshot, &ControlError>) -> Option<String> {
@@ -29,7 +29,7 @@ pub(super) fn refusal(answer: Result<&Snapshot, &ControlError>) -> Option<String
         return None;
     }
     Some(format!(
-        "{}, but this release only works with 0.6.0 and later: upgrade all nodes to 0.6.0 first; or stop the daemons of \
+        "{}, but this release only works with {OLDEST} and later: upgrade all nodes to {OLDEST} first; or stop the daemons of \
          all nodes, upgrade them, and start them again",
         old.join(", ")
     ))
@@ -37,11 +37,12 @@ pub(super) fn refusal(answer: Result<&Snapshot, &ControlError>) -> Option<String
 
 /// `version`: such as `0.3.0+1a2b3c4`. An unknown one is not too old.
 fn is_too_old(version: &str) -> bool {
+    major_and_minor(version).is_some_and(|numbers| Some(numbers) < major_and_minor(OLDEST))
+}
+
+fn major_and_minor(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.split('.').map(str::parse);
-    match (numbers.next(), numbers.next()) {
-        (Some(Ok(major)), Some(Ok(minor))) => (major, minor) < OLDEST,
-        _ => false,
-    }
+    Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
 
 #[cfg(test)]
@@ -50,7 +51,7 @@ mod tests {
     use crate::cli::sample;
 
     #[test]
-    fn running_member_before_0_6_stops_the_upgrade() {
+    fn running_member_of_an_old_release_stops_the_upgrade() {
         let with = |versions: [&str; 3]| {
             let mut snapshot = sample::lb3_failed();
             for (member, version) in snapshot.members.iter_mut().zip(versions) {
@@ -59,10 +60,10 @@ mod tests {
             refusal(Ok(&snapshot))
         };
 
-        assert_eq!(with(["0.6.0+7ba19eb", "0.10.0", "0.3.0"]), None);
+        assert_eq!(with(["0.7.0+a70101c", "0.10.0", "0.3.0"]), None);
         assert_eq!(with(["1.0.0", "", "0.7.0"]), None);
-        let why = with(["0.5.0+cebd6f0", "0.1.1", "0.6.0"]).unwrap();
-        assert!(why.starts_with("lb1 runs 0.5.0+cebd6f0, lb2 runs 0.1.1, but"), "{why}");
+        let why = with(["0.6.0+7ba19eb", "0.1.1", "0.7.0"]).unwrap();
+        assert!(why.starts_with("lb1 runs 0.6.0+7ba19eb, lb2 runs 0.1.1, but"), "{why}");
     }
 
     #[test]

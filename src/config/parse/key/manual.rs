@@ -61,7 +61,6 @@ fn scope(key: &KeySpec) -> String {
     let table = key.path.split_once('.').and_then(|(table, _)| super::find(&[super::root::ALL], table));
     match table.map_or(key.level, |table| table.level.max(key.level)) {
         Level::OLDEST => scope.to_owned(),
-        Level(6) => format!("{scope}; needs 0.7.0 on all nodes"),
         level => format!("{scope}; needs level {level} on all nodes"),
     }
 }

@@ -25,7 +25,7 @@ use crate::engine::time::{MAX_LEASE, MIN_LEASE, Timers};
 use crate::engine::vrrp::Version;
 use haclusterd_proto::service::{Forwarding, Protocol};
 use haclusterd_proto::vrrp::hmac::HmacKey;
-use haclusterd_proto::{Level, Priority, Role};
+use haclusterd_proto::{Priority, Role};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -279,7 +279,7 @@ keys! {
         /// After a planned move, the previous owner keeps serving the connections to these ports. All other connections
         /// are reset.
         /// Values: list of TCP ports. Default: 80, 443, and the ports in `balance` and in nginx's `http` block.
-        FINISH_PORTS("finish_ports", Cluster): BTreeSet<u16> = tcp_ports(MAX_FINISH_PORTS), since(Level::FINISH_PORTS);
+        FINISH_PORTS("finish_ports", Cluster): BTreeSet<u16> = tcp_ports(MAX_FINISH_PORTS);
         /// After a [failover](connections.md#after-a-failover), the new owner waits this long before it resets the open
         /// connections, in case the previous owner has only paused.
         /// Values: 0 s to 20 s. Default: 3 s; 0 s with a lease under 500 ms.
@@ -305,7 +305,7 @@ keys! {
         /// The [ports](vips.md#ports) on which a node must listen to serve the VIP.
         /// Values: list of up to 8 TCP ports. Default: 80, 443 and the ports in the `url` of the VIP's checks, if the
         /// owner listens on them.
-        PORTS("ports", Cluster): BTreeSet<u16> = tcp_ports(haclusterd_proto::ports::MAX_PORTS), since(Level::PORTS);
+        PORTS("ports", Cluster): BTreeSet<u16> = tcp_ports(haclusterd_proto::ports::MAX_PORTS);
         /// The first healthy node in this list owns the VIP, whatever the priorities are.
         /// Values: list of node names.
         PREFER("prefer", Cluster): Vec<String> = nodes;
@@ -411,7 +411,7 @@ keys! {
         /// For `nginx`: the [sites](sites.md#sites-of-one-host) to leave out when the nodes compare which sites they
         /// serve.
         /// Values: list of names, such as `"*.lan"` or `"*:9113"`.
-        HOST_SITES("host_sites", HostOverrides): Vec<String> = texts(site_pattern), since(Level::SITES);
+        HOST_SITES("host_sites", HostOverrides): Vec<String> = texts(site_pattern);
         /// For `nginx`: the URL of its `stub_status` page, which shows the number of connections.
         /// Values: URL.
         STUB_STATUS("stub_status", OwnAddressOnly, SecretQuery): Url = text(check_url);

@@ -75,7 +75,10 @@ pub enum JoinError {
         "{peer} does not support this join protocol ({what}): check that haclusterd runs there, in the same version"
     )]
     NotHaclusterd { peer: SocketAddr, what: String },
-    #[error("the release of {peer} is too old: upgrade all nodes of its cluster to 0.6.0 first")]
+    #[error(
+        "the release of {peer} is too old: upgrade all nodes of its cluster to {} first",
+        Level::OLDEST_RELEASE
+    )]
     TooOld { peer: SocketAddr },
     #[error("too many nodes are joining at {peer}: try again in a few seconds")]
     Busy { peer: SocketAddr },
@@ -261,7 +264,7 @@ fn check_state_dir(dir: &Path) -> Result<(), IdentityError> {
     Ok(StateDir::lock(dir)?.check_room_for(ROOM)?)
 }
 
-async fn exchange(
+pub(in crate::io::cluster) async fn exchange(
     connection: &quinn::Connection,
     token: &Token,
     node: &NodeRequest,

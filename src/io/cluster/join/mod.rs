@@ -31,3 +31,6 @@ fn exporter(connection: &quinn::Connection) -> Exporter {
     exported.expect("TLS 1.3 exports 32 bytes after the handshake");
     bytes
 }
+
+#[cfg(test)]
+pub(super) use client::exchange;

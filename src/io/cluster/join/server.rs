@@ -103,7 +103,10 @@ impl JoinServer {
     async fn reply(&self, connection: &quinn::Connection, bytes: Vec<u8>) -> JoinReply {
         let refuse = |what: String| JoinReply::Refused(JoinRefusal::BadRequest(what));
         if tls::level_of(connection) < Level::OLDEST {
-            return refuse("the release of the new node is too old: upgrade it to 0.6.0 or later".into());
+            let oldest = Level::OLDEST_RELEASE;
+            return refuse(format!(
+                "the release of the new node is too old: upgrade it to {oldest} or later"
+            ));
         }
         let Some((request, &secret)) = bytes.split_last_chunk() else {
             return refuse("it is too short".into());

@@ -63,7 +63,7 @@ pub(super) enum Refusal {
     Forbidden,
     #[error("there are too many connections")]
     Full,
-    #[error("the release of that node is older than 0.6.0")]
+    #[error("the release of that node is older than {}", Level::OLDEST_RELEASE)]
     TooOld,
 }
 

@@ -1,15 +1,14 @@
-//! Refuses the members whose level is below [`Level::OLDEST`](haclusterd_proto::Level::OLDEST), and knows which of them run.
+//! Refuses the members whose level is below [`Level::OLDEST`], and knows which of them run.
 //!
 //! To such a node, the refusal looks like a failure of this one. As one of two voters, it then takes the VIPs, so this node
 //! must leave them alone for as long as that one runs. Its handshakes show that: it dials at least every two seconds.
 //!
-//! The releases 0.1.1 to 0.3.0 are refused. 0.4.0 and 0.5.0 can connect, but that is not supported. 0.1.0 cannot connect at all, so with
-//! two voters, both may own a VIP.
+//! Release 0.1.0 has no level and cannot connect at all, so with two voters, both may own a VIP.
 
 use super::link::Link;
 use super::{Event, Shared, code, locked};
 use crate::io::sys::patience;
-use haclusterd_proto::NodeId;
+use haclusterd_proto::{Level, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::{Arc, Mutex};
@@ -53,7 +52,8 @@ impl TooOld {
 
 /// Closes the connection, and notes that its node runs.
 pub(super) fn refuse(shared: &Arc<Shared>, link: &Link) {
-    link.connection.close(code::TOO_OLD, b"upgrade this node to 0.6.0 first");
+    let oldest = Level::OLDEST_RELEASE;
+    link.connection.close(code::TOO_OLD, format!("upgrade this node to {oldest} first").as_bytes());
 
     let mut nodes = locked(&shared.too_old.0);
     let expiry = shared.runtime.spawn(expire(shared.clone(), link.node)).abort_handle();
@@ -61,7 +61,7 @@ pub(super) fn refuse(shared: &Arc<Shared>, link: &Link) {
         return before.expiry.abort();
     }
 
-    tracing::warn!("{} is refused, because its release is too old: upgrade it to 0.6.0 first", link.addr);
+    tracing::warn!("{} is refused, because its release is too old: upgrade it to {oldest} first", link.addr);
     shared.emit(Event::TooOld(nodes.keys().copied().collect()));
 }
 

@@ -3,7 +3,7 @@
 //! A file that names its level looks like this:
 //!
 //! ```text
-//! {"newest": "this cluster needs haclusterd 0.8.0 or ...", "level": 6, "content": ...}
+//! {"newest": "this cluster needs haclusterd 0.7.0 or later", "level": 6, "content": ...}
 //! ```
 //! A release that lacks the level refuses the file, and prints the sentence. A file without this envelope has only its content.
 
@@ -37,7 +37,7 @@ pub(super) fn encode(content: &impl Serialize, need: &Need) -> Vec<u8> {
             "this cluster needs haclusterd {VERSION} or another release with level {level}, for {feature}"
         )
     } else {
-        "this cluster needs haclusterd 0.6.0 or later".to_owned()
+        format!("this cluster needs haclusterd {} or later", Level::OLDEST_RELEASE)
     };
     json(&Envelope { newest, level: *level, content })
 }

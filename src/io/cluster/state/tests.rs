@@ -3,7 +3,7 @@ use super::*;
 use crate::io::cluster::identity::Identity;
 use crate::test_support::safe_dir;
 use haclusterd_proto::document::Member;
-use haclusterd_proto::{ClusterId, Role};
+use haclusterd_proto::{ClusterId, Level, Role};
 use std::fs;
 
 fn write(dir: &Path, name: &str, text: &str) {
@@ -46,10 +46,10 @@ fn accepted_proposal_counts_for_the_level_of_the_file() {
     let dir = safe_dir();
     let mut cluster = one_member();
     let mut proposed = cluster.newest.document.clone();
-    proposed.settings.text = "[[vip]]\nfinish_ports = [80]\n".into();
+    proposed.settings.text = "[[vip]]\nnewest_key = 1\n".into();
     cluster.votes.accepted = Some((Default::default(), proposed));
     keep_cluster(&StateDir::lock(dir.path()).unwrap(), &cluster).unwrap();
-    assert!(read(dir.path(), CLUSTER).contains("\"level\":6"));
+    assert!(read(dir.path(), CLUSTER).contains(&format!("\"level\":{}", Level::NEWEST)));
     assert_eq!(load_cluster(dir.path()).unwrap(), cluster);
 }
 

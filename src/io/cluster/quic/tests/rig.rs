@@ -14,10 +14,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 pub(crate) const NAME: &str = crate::io::cluster::identity::tls::SERVER_NAME;
-pub(crate) const JOIN_ALPN: &[u8] = b"hacl-join/5";
-pub(crate) const MEMBER_ALPN: &[u8] = b"haclusterd/5";
-pub(crate) const OLD_JOIN_ALPN: &[u8] = b"hacl-join/4";
-pub(crate) const OLD_MEMBER_ALPN: &[u8] = b"haclusterd/4";
+pub(crate) const JOIN_ALPN: &[u8] = b"hacl-join/6";
+pub(crate) const MEMBER_ALPN: &[u8] = b"haclusterd/6";
+pub(crate) const OLD_JOIN_ALPN: &[u8] = b"hacl-join/5";
+pub(crate) const OLD_MEMBER_ALPN: &[u8] = b"haclusterd/5";
 /// The dial key of every node.
 pub(crate) const DIAL_KEY: [u8; 16] = [5; 16];
 

@@ -2,12 +2,13 @@
 
 use super::super::{Event, Peer};
 use super::rig::{Ca, Node, OLD_JOIN_ALPN, OLD_MEMBER_ALPN, at};
-use crate::io::cluster::join::JoinServer;
+use crate::io::cluster::join::{JoinServer, NodeRequest, exchange};
 use haclusterd_proto::join::JoinReply;
-use haclusterd_proto::{NodeId, codec};
+use haclusterd_proto::token::{Token, TokenId};
+use haclusterd_proto::{NodeId, Role, codec};
 use std::sync::Arc;
 
-const REASON: &str = "upgrade this node to 0.6.0 first";
+const REASON: &str = "upgrade this node to 0.7.0 first";
 
 /// The next set of refused nodes. Only levels may come before it.
 async fn next_set(node: &mut Node) -> Vec<NodeId> {
@@ -81,5 +82,22 @@ async fn old_host_that_wants_to_join_is_told_to_upgrade() {
     let (mut send, mut receive) = connection.open_bi().await.unwrap();
     send.finish().unwrap();
     let reply = codec::decode(&receive.read_to_end(codec::MAX).await.unwrap()).unwrap();
-    assert!(matches!(&reply, JoinReply::Refused(why) if why.to_string().contains("upgrade it")), "{reply:?}");
+    assert!(
+        matches!(&reply, JoinReply::Refused(why) if why.to_string().contains("upgrade it to 0.7.0")),
+        "{reply:?}"
+    );
+}
+
+#[tokio::test]
+async fn host_does_not_join_through_an_old_node() {
+    let ca = Ca::new();
+    let (old, new) = (ca.credentials().old_endpoint(), ca.credentials());
+    let listen = old.local_addr().unwrap();
+    let accept = async { old.accept().await.unwrap().await.unwrap() };
+    let (connection, _accepted) = tokio::join!(new.dial(listen, OLD_JOIN_ALPN, true), accept);
+
+    let token = Token { id: TokenId([7; 5]), secret: [0; 16] };
+    let request = NodeRequest { name: "lb2".into(), role: Role::Member, listen, state_dir: "unused".into() };
+    let error = exchange(&connection, &token, &request).await.unwrap_err();
+    assert!(error.to_string().ends_with("upgrade all nodes of its cluster to 0.7.0 first"), "{error}");
 }
