@@ -78,13 +78,13 @@ pub enum Message {
     Kept(Vec<(VipId, u32)>),
     /// This address of the receiver has not answered the sender's last port test, but another host on that network has.
     Unanswered(IpAddr),
-    /// The sender's `gateway` check of this name has just had no answer. Needs [`Level::GATEWAY_ANSWERS`](crate::Level::GATEWAY_ANSWERS).
+    /// The sender's `gateway` check of this name has just had no answer.
     GatewaySilent(String),
     /// The reply to `GatewaySilent`, if the sender's check has ever had an answer.
     GatewayAnswered(GatewayAnswer),
-    /// The ports on which the sender listens. Needs [`Level::PORTS`](crate::Level::PORTS).
+    /// The ports on which the sender listens.
     Ports(crate::ports::PortReport),
-    /// An operator is about to move a VIP to the sender, so its ports must be tested. Needs the same level.
+    /// An operator is about to move a VIP to the sender, so its ports must be tested.
     TestMe,
     /// The reply to `TestMe`, after each test until one has passed.
     Tested {

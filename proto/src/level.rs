@@ -16,14 +16,6 @@ impl Level {
     pub const OLDEST: Level = Level(6);
     /// The first release with [`Level::OLDEST`].
     pub const OLDEST_RELEASE: &str = "0.7.0";
-    /// Adds `vip.finish_ports`.
-    pub const FINISH_PORTS: Level = Level(6);
-    /// Adds the messages with which nodes compare the answers of their gateway.
-    pub const GATEWAY_ANSWERS: Level = Level(6);
-    /// Adds `vip.ports`, and the messages about the VIPs' ports.
-    pub const PORTS: Level = Level(6);
-    /// Adds `check.host_sites`, and the exchange of sites.
-    pub const SITES: Level = Level(6);
     /// Adds the conversations of `haclusterd files`, and the ranking by shared files.
     pub const FILES: Level = Level(7);
     /// The level of this release.

@@ -1,6 +1,6 @@
 //! Which ports the VIPs have, and on which of them a node listens.
 //!
-//! A node sends this to all members of level 6 when it changes, and every few seconds. It counts until the next one arrives. Only
+//! A node sends this to all members when it changes, and every few seconds. It counts until the next one arrives. Only
 //! the order of candidates and `status` depend on it, never a grant.
 
 use crate::cluster::MAX_VIPS;

@@ -34,7 +34,6 @@ impl Engine {
             }
             Input::Level(node, level) => {
                 self.election.peers.set_level(node, level);
-                self.update_listening(now);
                 self.update_sites(now);
                 self.repeat_ports(node);
             }

@@ -11,9 +11,9 @@ use crate::io::api::control;
 use crate::io::cloud;
 use crate::io::sys::netlink;
 use clap::Subcommand;
+use haclusterd_proto::Role;
 use haclusterd_proto::control::{Request, Response, SettingsRequest};
 use haclusterd_proto::settings::Settings;
-use haclusterd_proto::{Level, Role};
 use ipnet::IpNet;
 use std::path::Path;
 use std::time::Duration;
@@ -250,9 +250,6 @@ fn execute(command: &Command, paths: &Paths) -> u8 {
             if preemption.preempt && placement.role.is_some() {
                 section += &format!("{} = true\n", key::vip::PREEMPT.name());
             }
-            if !announce.is_routed() && needs_written_finish(config.as_ref(), &placement, socket) {
-                section += &format!("{} = \"0s\"\n", key::vip::FINISH.name());
-            }
             place(SettingsRequest::Add { section }, &placement, (*force, *dry_run), socket)
         }
         Command::Set { name, placement, preemption, interface, clear, force, dry_run } => {
@@ -306,17 +303,6 @@ fn place(
 /// The line that names an interface for all nodes.
 fn interface_line(name: &str) -> String {
     format!("{INTERFACE} = {}\n", toml::Value::from(name))
-}
-
-/// Whether a new VIP may be that of a database, and a member would finish all its connections without a written `finish`.
-fn needs_written_finish(config: Option<&Config>, placement: &Placement, socket: &Path) -> bool {
-    let mut checks = config.iter().flat_map(|config| &config.checks);
-    if checks.any(|check| check.kind.is_of_proxy() && placement.counts(&check.name)) {
-        return false;
-    }
-
-    let Ok(snapshot) = control::snapshot(socket, ANSWER_TIMEOUT) else { return false };
-    snapshot.members.iter().filter_map(|member| member.level).any(|level| level < Level::FINISH_PORTS)
 }
 
 fn find_line() -> String {

@@ -96,11 +96,6 @@ impl OwnSites {
             self.error.as_ref().map(|error| ProblemKind::NginxFilesFail { node, error }.into()),
         );
 
-        // Until then, the remedy for an abandoned site would be refused.
-        if snapshot.members.iter().filter_map(|member| member.level).any(|level| level < Level::SITES) {
-            return problems;
-        }
-
         // A second address is no further site.
         let mut old = BTreeMap::new();
         for (socket, name, tls) in sites::each(&self.survey.sites) {

@@ -2,8 +2,8 @@
 
 use crate::Engine;
 use crate::time::{Instant, ms};
+use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{GatewayAnswer, Message};
-use haclusterd_proto::{Level, NodeId};
 use std::time::Duration;
 
 impl Engine {
@@ -17,9 +17,7 @@ impl Engine {
                 continue;
             }
 
-            if peer.has_level(Level::GATEWAY_ANSWERS)
-                && record.checks.iter().any(|it| it.name == check && !it.is_missing())
-            {
+            if record.checks.iter().any(|it| it.name == check && !it.is_missing()) {
                 self.outbox.send(node, Message::GatewaySilent(check.to_owned()));
                 has_asked = true;
             }

@@ -138,7 +138,7 @@ impl Engine {
             reason: reason::text(&self.vips.problem(&view)),
             checks: node.health.checks.states(),
             macs,
-            sockets: self.published_sockets(),
+            sockets: node.host.sockets.clone(),
             real_servers: node.host.real_servers.clone(),
             leaving: node.has_stopped() && node.is_leaving(),
             standby: node.standby,

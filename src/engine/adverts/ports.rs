@@ -12,7 +12,7 @@ use crate::vip::Vip;
 use crate::{Action, Engine};
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::ports::{PortReport, PortState};
-use haclusterd_proto::{Level, NodeId, VipId};
+use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -49,7 +49,6 @@ impl Engine {
         }
 
         let view = self.view(now);
-        let is_in_force = view.other_members().all(|node| view.of(node).has_level(Level::PORTS));
         let of_routers = PortConfig { candidates: WEB_PORTS.into(), ..PortConfig::default() };
 
         let (mut all, mut deadline, mut changed) = (BTreeMap::new(), None, Vec::new());
@@ -58,7 +57,7 @@ impl Engine {
             let stored = || self.node.listening.stored.get(&served.id).cloned().unwrap_or_default();
             let mut ports = before.cloned().unwrap_or_else(|| OwnPorts::resumed(stored()));
 
-            deadline = update(&mut ports, &served, is_in_force, &view).into_iter().chain(deadline).min();
+            deadline = update(&mut ports, &served, &view).into_iter().chain(deadline).min();
             if before != Some(&ports) {
                 changed.push(served.id);
             }
@@ -67,10 +66,9 @@ impl Engine {
 
         let listening = &mut self.node.listening;
         (listening.vips, listening.deadline) = (all, deadline);
-        let has_new_level = std::mem::replace(&mut listening.is_in_force, is_in_force) != is_in_force;
 
         let sockets = self.binding_sockets();
-        if sockets != self.node.host.sockets || has_new_level {
+        if sockets != self.node.host.sockets {
             self.node.host.sockets = sockets;
             self.vips.mark_all();
             self.outbox.due.state_changed();
@@ -125,13 +123,6 @@ impl Engine {
         sockets
             .retain(|it| ports.contains(&it.port()) && (it.ip().is_unspecified() || ips.contains(&it.ip())));
         sockets.sort_unstable_by_key(|socket| (!socket.ip().is_unspecified(), *socket));
-        sockets
-    }
-
-    /// The sockets for this node's record. Nodes below the level test them with whole connections, which only HTTP ignores.
-    pub(super) fn published_sockets(&self) -> Vec<SocketAddr> {
-        let mut sockets = self.node.host.sockets.clone();
-        sockets.retain(|socket| self.node.listening.is_in_force || socket.port() == WEB_PORTS[0]);
         sockets
     }
 
@@ -198,10 +189,10 @@ impl Engine {
         }
     }
 
-    /// Sends the last report to a node, if it has the level.
+    /// Sends the last report to a known node.
     pub(crate) fn repeat_ports(&mut self, to: NodeId) {
         if let Some((report, _)) = &self.node.listening.sent
-            && self.election.peers.get(to).is_some_and(|peer| peer.has_level(Level::PORTS))
+            && self.election.peers.get(to).is_some()
         {
             self.outbox.send(to, Message::Ports(report.clone()));
         }
@@ -209,10 +200,10 @@ impl Engine {
 }
 
 /// See [`OwnPorts::update`].
-fn update(ports: &mut OwnPorts, served: &Served, is_in_force: bool, view: &View) -> Option<Instant> {
+fn update(ports: &mut OwnPorts, served: &Served, view: &View) -> Option<Instant> {
     let node = view.node;
-    // Otherwise, each host only knows its own ports.
-    let is_shared = is_in_force && !served.is_router;
+    // Each host of a virtual router only knows its own ports.
+    let is_shared = !served.is_router;
     let published = served.other_owner.and_then(|owner| view.of(owner).last_ports(served.id));
     let source = match published {
         _ if served.is_owner || !is_shared => Source::ThisHost,

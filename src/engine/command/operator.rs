@@ -9,7 +9,7 @@ use crate::time::{Instant, SPARE_SESSION};
 use crate::vip::Vip;
 use haclusterd_proto::cluster::{Message, Move};
 use haclusterd_proto::control::NodeCommand;
-use haclusterd_proto::{Level, MacAddr, NodeId, VipId};
+use haclusterd_proto::{MacAddr, NodeId, VipId};
 use std::time::Duration;
 
 impl Engine {
@@ -72,9 +72,7 @@ impl Engine {
             // This node cannot test itself.
             NodeCommand::Move { vip, to: Some(to), .. } if self.election.node_named(to) == Ok(self.me()) => {
                 let owner = self.vips.named(vip).ok().and_then(Vip::owner_node);
-                owner.filter(|node| {
-                    *node != self.me() && view.is_alive(*node) && view.of(*node).has_level(Level::PORTS)
-                })
+                owner.filter(|node| *node != self.me() && view.is_alive(*node))
             }
             NodeCommand::Move { to: Some(_), .. } | NodeCommand::Standby { on: true, force: false } => None,
             _ => return,

@@ -483,9 +483,9 @@ impl Peer {
         self.last_advert.as_ref().map(|h| h.at)
     }
 
-    /// Its last report of its ports. `None`: there was none, or it runs an earlier release now.
+    /// Its last report of its ports. `None`: there was none.
     pub(crate) fn ports(&self) -> Option<&PortReport> {
-        if self.has_level(Level::PORTS) { self.ports.as_deref() } else { None }
+        self.ports.as_deref()
     }
 
     /// Whether it reads the messages of this level.

@@ -19,8 +19,6 @@ pub(crate) struct Listening {
     /// See [`Input::Sockets`](crate::Input::Sockets). `None`: the daemon has not read them yet.
     pub sockets: Option<BTreeSet<SocketAddr>>,
     pub vips: BTreeMap<VipId, OwnPorts>,
-    /// All members have the level for ports. Until then, closed ports only grade failed checks.
-    pub is_in_force: bool,
     /// When an owner's closed ports begin to count.
     pub deadline: Option<Instant>,
     /// What the daemon has stored.
@@ -77,7 +75,7 @@ pub(crate) struct Situation<'a> {
     pub is_owner: bool,
     /// Another host has the VIP, as far as this one can tell.
     pub has_other_owner: bool,
-    /// The ports are binding, and all members have the level.
+    /// Closed ports change the rank of this node.
     pub binds: bool,
     /// Whether another member has this port, or had it before its service went down.
     pub is_elsewhere: &'a dyn Fn(u16) -> bool,

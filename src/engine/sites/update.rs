@@ -43,9 +43,6 @@ impl Engine {
         if hosts != sites.overview.hosts() {
             sites.review_inheritance(&hosts, &ids, me);
         }
-        if !view.node.listening.is_in_force {
-            vips.clear();
-        }
         let knows_sharing = view.other_members().all(|node| view.of(node).has_level(Level::FILES));
         let has_new_level = std::mem::replace(&mut sites.knows_sharing, knows_sharing) != knows_sharing;
         let changed = sites.compare(&vips, sites.hosts(&view));

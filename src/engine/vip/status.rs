@@ -110,11 +110,10 @@ impl Vip {
     }
 
     fn binding_ports(&self, view: &View) -> Vec<u16> {
-        let listening = &view.node.listening;
-        if !self.config.ports.are_binding || !listening.is_in_force || self.has_router() {
+        if !self.config.ports.are_binding || self.has_router() {
             return Vec::new();
         }
-        listening.of(self.id()).state().needed.iter().copied().collect()
+        view.node.listening.of(self.id()).state().needed.iter().copied().collect()
     }
 
     /// The binding ports that are closed on the nodes that may own the VIP.

@@ -8,6 +8,4 @@
   loop: "{{ haclusterd_files_hosts | reject('==', inventory_hostname) }}"
   register: haclusterd_files_keys
   changed_when: false
-  # Any other failure would silently end the trust in that host. Release 0.6.0 lacks the command, and exits with 2.
-  failed_when: haclusterd_files_keys.rc not in [0, 2]
   check_mode: false
