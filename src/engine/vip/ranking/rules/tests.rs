@@ -1,6 +1,7 @@
-//! Nodes of 0.6.0 and of this release must have the same order. Otherwise, they could pass a VIP back and forth.
+//! Nodes of 0.7.0 and of this release must have the same order. Otherwise, they could pass a VIP back and forth.
 
 use super::sort;
+use crate::sites::Freshness;
 use crate::text::reason::Blockage;
 use crate::vip::ranking::{Health, Offer, Place, Severity};
 use haclusterd_proto::control::Degree;
@@ -12,7 +13,7 @@ use proptest::option;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-/// A place as 0.6.0 makes and sorts it. This must never follow a change of the rules.
+/// A place as 0.7.0 makes and sorts it. This must never follow a change of the rules.
 #[derive(Clone, Copy)]
 struct Released {
     facts: Place,
@@ -21,11 +22,14 @@ struct Released {
     severity: Option<Severity>,
     is_held_down: bool,
     is_in_subnet: Option<bool>,
+    /// The numbers of ports and of sites that it lacks, and whether it is behind.
+    lacks: (usize, usize, bool),
 }
 
 impl Released {
     fn new(facts: Place) -> Released {
-        let Health { checks, standing, of_standing, blockage, cloud_refuses, .. } = facts.health;
+        let Health { checks, standing, of_standing, blockage, cloud_refuses, lacks, lacks_sites, files } =
+            facts.health;
         let of_ports = blockage.map(|why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page });
         let severity = of_standing.max(of_ports);
 
@@ -55,6 +59,7 @@ impl Released {
             severity,
             is_held_down: standing.is_held_down,
             is_in_subnet: facts.is_in_subnet,
+            lacks: (lacks, lacks_sites, files == Freshness::Behind),
         }
     }
 
@@ -63,11 +68,12 @@ impl Released {
         let health = (self.class, self.severity, it.health.cloud_refuses);
         let situation = (!it.bid.is_pinned, self.is_in_subnet == Some(false), self.is_held_down);
         let choices = (!it.keeps_vip, it.preference, u8::MAX - it.priority(), !it.wins_ties);
-        (it.bid.priority.is_none(), health, situation, choices, it.lot, it.node)
+        (it.bid.priority.is_none(), health, situation, self.lacks, choices, it.lot, it.node)
     }
 
     fn excused(mut self) -> Released {
         self.is_held_down = false;
+        self.lacks = (0, 0, false);
         if self.class == Service::Impaired {
             self.class = Service::Serves;
             self.severity = None;
@@ -107,11 +113,15 @@ prop_compose! {
         is_held_down in weighted(0.3),
         blockage in option::weighted(0.25, select(vec![Blockage::Link, Blockage::Address([10, 0, 0, 1].into())])),
         cloud_refuses in weighted(0.1),
+        // Mostly none, so that the later rules decide too.
+        (lacks, lacks_sites) in (select(&[0_usize, 0, 0, 0, 1, 2]), select(&[0_usize, 0, 0, 0, 1, 2])),
+        is_behind in weighted(0.2),
     ) -> Health {
         let severity = |degree| if has_details { Severity { is_fatal: is_last_resort, degree } } else { Severity::WORST };
         let standing = Standing { failure, is_last_resort, is_held_down };
-        // Beside a node of 0.6.0, no port counts as lacking.
-        Health { checks, standing, of_standing: failure.map(severity), blockage, cloud_refuses, ..Health::default() }
+        // Beside a node of 0.7.0, no hosts count as sharing files.
+        let files = if is_behind { Freshness::Behind } else { Freshness::Current };
+        Health { checks, standing, of_standing: failure.map(severity), blockage, cloud_refuses, lacks, lacks_sites, files }
     }
 }
 
@@ -133,7 +143,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(20_000))]
 
     #[test]
-    fn order_is_that_of_0_6_0(mut places in prop::collection::vec(any_place(), 1..7)) {
+    fn order_is_that_of_0_7_0(mut places in prop::collection::vec(any_place(), 1..7)) {
         let mut released: Vec<Released> = places.iter().copied().map(Released::new).collect();
         Released::sort(&mut released);
         sort(&mut places);
