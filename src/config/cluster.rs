@@ -6,7 +6,7 @@ use crate::engine::time::Timers;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The value of `level` that `init` writes. Without it, nodes of release 0.6.0 could follow the rules of level 1.
+/// The value of `level` that `init` has written up to release 0.7.0.
 pub(super) const INIT_LEVEL: u8 = 2;
 
 /// `[cluster]`: what must be the same on every node.
@@ -33,6 +33,6 @@ pub struct Cluster {
     pub release_if_all_failed: bool,
     /// Names of the nodes that may change the cluster. Empty: all.
     pub managed_from: Vec<String>,
-    /// The key `level`, which is part of the digest. Its only valid value is [`INIT_LEVEL`].
+    /// The key `level`, which has no effect, but is part of the digest. Its only valid value is [`INIT_LEVEL`].
     pub level: Option<u8>,
 }

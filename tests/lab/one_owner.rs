@@ -73,10 +73,7 @@ fn recovery_by_a_removed_node_is_void() {
 #[test]
 fn recovery_lasts_without_the_key_level() {
     in_parallel(|| {
-        let mut lab = Lab::form_with(THREE, VIP, |node| {
-            node.only_files = true;
-            node.config_changes = vec![("level = 2", String::new())];
-        });
+        let mut lab = Lab::form_with_only_files(THREE, VIP);
         lose_majority(&mut lab, "token create");
         ends(&lab, 1, RECOVER, 0, "voters: lb1\n");
         ends(&lab, 1, "token create --node lb9", 0, "");

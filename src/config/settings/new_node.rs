@@ -2,7 +2,6 @@
 
 use super::shared::NODE;
 use super::write::{balanced, line, quoted, text_line, vip_section, with_profile};
-use crate::config::cluster::INIT_LEVEL;
 use crate::config::{Announce, ParsedSettings, Placement, as_typed, check_url, key};
 use haclusterd_proto::{Priority, Role};
 use ipnet::IpNet;
@@ -110,8 +109,6 @@ impl NewNode {
                 text.push_str(WITH_SHARED);
                 text += "[cluster]\n";
                 text += &line(key::cluster::PROFILE, "\"lan\"         # advert interval 50 ms, lease 500 ms");
-                let comment = "# nodes of 0.6.0 read this; leave it as it is";
-                text += &line(key::cluster::LEVEL, format!("{INIT_LEVEL}               {comment}"));
                 for addresses in &self.vips {
                     text += &(vip_section(None, addresses, true, Duration::ZERO) + &balanced(&self.balance));
                     text += &self.announce.to_toml();

@@ -1,6 +1,5 @@
 //! Writes `[cluster]` and `[[vip]]` as TOML, for the cluster settings and for the files of joining nodes.
 
-use crate::config::cluster::INIT_LEVEL;
 use crate::config::key::{self, KeySpec};
 use crate::config::parse::values::{profiles, show};
 use crate::config::{Address, Announce, Cluster, Config, Placement, Vip};
@@ -34,8 +33,7 @@ impl Config {
     /// The first cluster settings of a cluster that this node creates. `checks`: further tables.
     #[must_use]
     pub(crate) fn first_settings(&self, checks: &str) -> String {
-        let cluster = Cluster { level: Some(INIT_LEVEL), ..self.cluster.clone() };
-        let mut text = SETTINGS_HEADER.to_owned() + &cluster.to_toml();
+        let mut text = SETTINGS_HEADER.to_owned() + &self.cluster.to_toml();
         for vip in &self.vips {
             text += &shared_vip(vip);
             // For nodes that do not find the subnet, or do not look for it.
@@ -255,12 +253,6 @@ mod tests {
 
     fn parse(text: &str) -> Config {
         Config::parse(text, "t.toml".as_ref()).unwrap()
-    }
-
-    #[test]
-    fn first_settings_have_the_level_although_the_file_lacks_it() {
-        let config = parse("[node]\nname = 'lb1'\nlisten = '10.0.0.11'");
-        assert!(config.first_settings("").contains("level = 2\n"));
     }
 
     #[test]

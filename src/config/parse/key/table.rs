@@ -148,7 +148,7 @@ keys! {
         /// Only these nodes may change the members and settings of the cluster.
         /// Values: list of node names. Default: all nodes.
         MANAGED_FROM("managed_from", Cluster): Vec<String> = texts(name);
-        /// `haclusterd init` writes this key for compatibility with release 0.6.0. Do not change it.
+        /// This key has no effect. If an earlier `haclusterd init` has written it, leave it, because nodes compare it.
         /// Values: 2.
         LEVEL("level", Cluster): u8 = number(level);
     }
