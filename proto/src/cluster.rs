@@ -397,7 +397,7 @@ pub struct VoterSet {
     pub confirm: Vec<NodeId>,
     /// Voters that an operator made witnesses: they own no VIP, whatever their role was when they joined.
     pub witnesses: Vec<NodeId>,
-    /// An operator has given or taken a vote. Release 0.6.0 reads this, and it is stored.
+    /// An operator has given or taken a vote. The last release reads this, and it is stored.
     pub chosen: bool,
     /// Two voters need a majority, which is both: neither owns a VIP without the other.
     pub strict: bool,

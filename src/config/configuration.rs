@@ -45,7 +45,7 @@ pub struct Config {
     pub program_rules: ProgramRules,
     /// A move resets this node's connections, whatever `finish` says, because it runs a keepalived.conf.
     pub never_finishes: bool,
-    /// The timers for the digest, which must equal that of release 0.6.0 with the same keepalived.conf. `None`: the real ones.
+    /// The timers for the digest, which must equal that of the last release with the same keepalived.conf. `None`: the real ones.
     pub compared_timers: Option<Timers>,
     pub hooks: Vec<Hook>,
     pub mail: Option<Mail>,

@@ -247,7 +247,7 @@ mod tests {
             let joined = read(&format!("{NODE}{}{CHECKS}", config.shared_toml()), None).unwrap();
             assert_eq!((joined.vips[0].preempt, joined.digest()), (preempts, config.digest()), "{keys}");
         }
-        // 0.6.0 has this digest too.
+        // The last release has this digest too.
         assert_eq!(with("role = 'primary'").digest(), with("role = 'primary'\npreempt = true").digest());
     }
 

@@ -474,7 +474,7 @@ fn add_configuration(examples: &mut Examples) {
                balance = [80]\nroutes = ['default via 10.0.0.1 table 9']\nrules = ['from 10.0.0.100 table 9']\n\
                [[vip]]\naddresses = ['10.0.0.101']\ncloud = 'aws'\n[[vip]]\naddresses = ['10.0.0.102']\nannounce = 'bgp'\n";
     let parse = |shared: &str| Config::parse(&format!("{node}{shared}"), Path::new("t.toml")).unwrap();
-    // Releases up to 0.6.0 send their default of `finish` as if it were written.
+    // The recorded texts have a written `finish`.
     for (shared, written) in [(plain, "finish = '10m'\n"), (all, "")] {
         let config = parse(shared);
         let ids: Vec<_> = config.vips.iter().map(|vip| (vip.id, vip.addr_ids())).collect();

@@ -52,7 +52,7 @@ fn load_as_member(
     // As in keepalived, only priorities decide, and a host in fault has no VIP even if no other one can have it.
     config.cluster.strict_health = false;
     config.cluster.release_if_all_failed = true;
-    // `finish` is part of the digest, which must equal that of the other members, also of release 0.6.0.
+    // `finish` is part of the digest, which must equal that of the other members, also of the last release.
     config.never_finishes = true;
     for vip in &mut config.vips {
         vip.finish = Some(super::proxies::USUAL_FINISH);

@@ -69,9 +69,9 @@ pub(crate) struct Report {
     pub alerts: BTreeMap<String, Told>,
     /// The version of the node's [`SiteReport`]. `None`: it has none.
     pub sites: Option<u64>,
-    /// The node runs a keepalived.conf. `None`: its release does not say.
+    /// The node runs a keepalived.conf. `None`: it has not reported its configuration yet.
     pub has_keepalived_conf: Option<bool>,
-    /// See [`Config::has_only_weights`]. False if its release does not say.
+    /// See [`Config::has_only_weights`].
     pub has_only_weights: bool,
 }
 

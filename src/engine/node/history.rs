@@ -69,7 +69,7 @@ impl History {
     }
 
     /// Whether the page fails here while it has kept passing on another node. `other`: what that node has reported,
-    /// and when. `None`: nothing, for example because its release cannot.
+    /// and when. `None`: nothing.
     pub(crate) fn is_outlasted_by(&self, name: &str, other: Option<(&Findings, Instant)>) -> bool {
         let Some(failed_since) = self.failed_since else { return false };
 

@@ -1,8 +1,8 @@
 //! Which version of the cluster document a removed node is sent.
 //!
 //! A removed node must learn of its removal, and only believes a whole, signed version. But later versions have the keys of later
-//! tokens, and a member of 0.6.0 can take a key for the token. So each node keeps the version that has removed it. If this
-//! node has missed that version, it sends the last one in which no key is enough to join.
+//! tokens. With such a key, the host could pose as the cluster to a joining node, and read the token's secret. So each node keeps
+//! the version that has removed it. If this node has missed that version, it sends the last one without a valid token.
 
 use crate::config::ParsedSettings;
 use crate::io::cluster::state::removals::Removal;
@@ -20,7 +20,7 @@ pub(super) struct Notices {
     removals: Vec<Removal>,
     /// The message with the newest version.
     newest: Option<Bytes>,
-    /// Until this time, a key in the newest version is enough to join. In seconds since 1970.
+    /// Until this time, the newest version is withheld. In seconds since 1970.
     secret_until: u64,
 }
 
@@ -34,7 +34,7 @@ impl Notices {
 
     /// Notes that the version `new`, with this message, has replaced `old` at this time, in seconds since 1970.
     pub(crate) fn follow(&mut self, old: &Document, new: &Document, message: Option<&[u8]>, now: u64) {
-        let secret_until = keys_suffice_until(new);
+        let secret_until = withheld_until(new);
         if self.secret_until <= now && now < secret_until {
             let lacking = old.voters.removed.iter().filter(|node| self.removal_of(**node).is_none());
             self.keep_newest_for(lacking.copied().collect(), old);
@@ -87,9 +87,9 @@ impl Notices {
     }
 }
 
-/// When the last token expires whose key is enough for a member of 0.6.0. Such a member requires the secret in a cluster with
-/// `forget_after`, and for a token that never expires.
-fn keys_suffice_until(document: &Document) -> u64 {
+/// When the last token expires for which the version is withheld. No token counts in a cluster with `forget_after`, and neither does
+/// one that never expires, because a removed node might then never learn of its removal.
+fn withheld_until(document: &Document) -> u64 {
     let settings = ParsedSettings::of_text(&document.settings.text).and_then(|it| it.cluster_and_vips());
     if settings.is_ok_and(|(cluster, _)| cluster.forget_after.is_some()) {
         return 0;
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn later_version_is_only_sent_while_no_key_in_it_is_enough_to_join() {
+    fn later_version_is_only_sent_while_no_token_withholds_it() {
         let (first, node) = pair();
         let notice = |change: fn(&mut Document), now| {
             let mut later = with_token(&without(&first, node));
