@@ -36,7 +36,7 @@ chown -R "$user:$user" "$home"
 
 replace "$source" "$home/source"
 # CARGO_TARGET_TMPDIR. Doctests have none.
-if [[ $1 = */debug/deps/* ]]; then replace "${1%/debug/deps/*}/tmp" "$home/tmp"; fi
+if [[ $1 = */debug/build/* ]]; then replace "${1%/debug/build/*}/tmp" "$home/tmp"; fi
 [ -L /usr/sbin ] || mount -t tmpfs -o mode=755 tmpfs /usr/sbin
 
 cd "$PWD"
