@@ -264,7 +264,8 @@ macro_rules! cases_of_each_site {
 
             #[test]
             fn harmless() {
-                timed(|| $site.run(harmless_events()));
+                // A restarted owner must have its checks' first results within 3 s.
+                in_virtual_time(|| $site.run(harmless_events()));
             }
 
             #[test]

@@ -1,9 +1,9 @@
 //! A script with a weight is the only check, as in most keepalived.conf files. The verdict must match what a client finds.
 
-use crate::in_parallel;
 use crate::lab::Lab;
 use crate::node::{Node, own_program};
 use crate::orders::ends;
+use crate::{in_parallel, in_virtual_time};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
@@ -111,7 +111,8 @@ fn dead_exporter_is_only_a_flaw() {
 
 #[test]
 fn script_that_misses_a_running_server_is_only_a_flaw() {
-    in_parallel(|| {
+    // Both hosts must have the script's first result within 3 s.
+    in_virtual_time(|| {
         let lab = Lab::form_with(&["member"; 2], VIP, |node| {
             check_only(node, "['/usr/bin/pgrep', '--uid=4711', 'nginx']")
         });
