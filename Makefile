@@ -22,11 +22,21 @@ demo: ## Start three hosts, and break them
 	$(CARGO) build --profile demo -p haclusterd -p vipclient
 	$(SUDO) tests/demo.sh $(TARGET)/demo
 
-test: ## Test the features and the rules of the protocol (root)
-	tests/run.sh
+test: queue ## Test the features and the rules of the protocol (root)
+test-more: queue ## Run the other cases of the lab, and further seeds (root)
+test-vm: queue ## Count milliseconds in virtual time, and test IPVS and VRF; builds a kernel once (root)
+# Builds the last release once. With VM_KERNEL, also runs the cases that need virtual time.
+lab-releases: queue ## Test clusters that also have nodes of the last release (root)
 
-test-more: ## Run the other cases of the lab, and further seeds (root)
-	tests/run.sh --more
+# Those of the four that one command names share a queue, because the lab waits while the others compute.
+PART.test = --first
+PART.test-more = --more
+PART.test-vm = --vm
+PART.lab-releases = --releases
+PARTS = $(strip $(foreach goal,$(MAKECMDGOALS),$(PART.$(goal))))
+queue: $(if $(filter --vm,$(PARTS)),vm-kernel)
+	$(if $(filter --releases,$(PARTS)),tests/released/build.sh $(LAST_RELEASE))
+	tests/run.sh $(PARTS)
 
 # Runs `cargo test` as an ordinary user, with the test programs that `make test` has built. The simulation and the model compute
 # the same for any user, so only those of their tests that use files are repeated.
@@ -35,9 +45,6 @@ test-user: ## Run cargo's tests as an ordinary user (root)
 	$(TEST_AS_USER) --lib --test conformance
 	$(TEST_AS_USER) --test sim --test model -- traces:: words:: replayed_input
 	$(TEST_AS_USER) --doc
-
-test-vm: vm-kernel ## Count milliseconds in virtual time, and test IPVS and VRF; builds a kernel once (root)
-	tests/run.sh --vm
 
 test-long: sim stories model vm-kernel ## Run large sizes and long random runs (root)
 	tests/run.sh --long
@@ -94,12 +101,6 @@ bench: ## Compare failovers with keepalived; NAME: another measurement (root)
 
 fuzz: ## Test the parsers with random input; NAME: another method
 	@tests/named.sh fuzz '$(or $(NAME),parsers)'
-
-# Builds the last release once. With VM_KERNEL, also runs the cases that need virtual time.
-lab-releases: ## Test clusters that also have nodes of the last release (root)
-	tests/released/build.sh $(LAST_RELEASE)
-	tests/run.sh '^lab releases::mixed::'
-	$(if $(VM_KERNEL),tests/run.sh --vm '^lab releases::mixed::site_of')
 
 # Builds it once, in 15 minutes on two cores. VM_KERNEL: use this one instead.
 vm-kernel: ## Build the kernel for tests in virtual time

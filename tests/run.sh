@@ -1,13 +1,20 @@
 #!/usr/bin/env bash
-# run.sh [-v] [--more | --long] [--vm] [PATTERN]: builds and runs the tests whose line matches the regular expression PATTERN: '^lab ' for
-# the whole lab, 'nginx_killed' for a single case. Without PATTERN, it leaves out those of --more and --long. Prints a line for each
-# test, and stores its output in a file. The suites `lab` and `integration` need root, and their programs are installed.
+# run.sh [-v] [PART...] [PATTERN]: builds and runs the tests whose line matches the regular expression PATTERN: '^lab ' for the whole lab,
+# 'nginx_killed' for a single case. Prints a line for each test, and stores its output in a file. The suites `lab` and `integration` need
+# root, and their programs are installed. Only the suites that can match are built.
 #
-#   -v      run one test at a time, without a time limit, and show its output immediately
-#   --more  only the lab's cases that are not in tests/first.txt, and the further seeds of the tests in tests/sim/split.txt
-#   --long  only the tests of tests/long.txt
-#   --vm    only the tests that can use virtual time, in virtual machines (tests/vm/run.sh) with the kernel that VM_KERNEL names,
-#           or with the one from `make vm-kernel`
+#   -v          run one test at a time, without a time limit, and show its output immediately
+#
+# Several parts run as one queue, in which the lab waits while the others compute. Without a part or a pattern, it runs --first.
+#
+#   --first     all but the following, with the lab's cases of tests/first.txt
+#   --more      the lab's other cases, and the further seeds of the tests in tests/sim/split.txt
+#   --releases  the cases with nodes of the last release
+#   --vm        the tests that can use virtual time, in virtual machines (tests/vm/run.sh) with the kernel that VM_KERNEL names, or
+#               with the one from `make vm-kernel`. --more then leaves those out.
+#   --long      only the tests of tests/long.txt; with --vm, only those in virtual time
+#
+# LAB_AT_ONCE: the number of lab cases that run at the same time [default: 8 for each core, at most 32]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Makes bash use a decimal point in EPOCHREALTIME.
@@ -16,17 +23,20 @@ export LC_ALL=C.UTF-8
 export RUST_BACKTRACE=0
 
 export verbose= limit=600
-more= long= vm=
+first= more= releases= long= vm=
 while [[ ${1:-} = -* ]]; do
     case $1 in
         -v) verbose=yes limit=0 ;;
+        --first) first=yes ;;
         --more) more=yes ;;
+        --releases) releases=yes ;;
         --long) long=yes ;;
         --vm) vm=yes ;;
         *) echo "unknown option $1: see the top of $0" >&2; exit 2 ;;
     esac
     shift
 done
+[ -n "$first$more$releases$long$vm$*" ] || first=yes
 
 PATH=$PATH:/usr/sbin:/sbin
 libraries=/usr/lib/$(uname -m)-linux-gnu
@@ -54,19 +64,45 @@ install_lab_programs() {
 command -v cargo >/dev/null || { echo 'cargo is missing: install Rust for this user from https://rustup.rs' >&2; exit 1; }
 . tests/need.sh cc:gcc
 
-if [ $vm ]; then
-    export VM_KERNEL=${VM_KERNEL:-$(tests/vm/build.sh -p)}
-    timeout 60 tests/vm/run.sh true
+# Only the tests in virtual time get VM_KERNEL.
+export kernel=
+if [ $vm ] || [[ $releases && ${VM_KERNEL:-} ]]; then
+    kernel=${VM_KERNEL:-$(tests/vm/build.sh -p)}
+    VM_KERNEL=$kernel timeout 60 tests/vm/run.sh true
     if [ "$(df --output=avail --block-size=1G /dev/shm | tail -n 1)" -lt 3 ]; then
         echo "/dev/shm has less than the 3 GB that virtual machines need" >&2
         exit 1
     fi
-else
-    unset VM_KERNEL
 fi
+unset VM_KERNEL
 
-# Test programs, from fast to slow.
-suites=(haclusterd_proto haclusterd_engine haclusterd_files haclusterd_journal keepalived_conf conformance vipclient haclusterd integration stories model sim lab)
+# Test programs, from fast to slow. Cargo builds those of the libraries together.
+library_suites=(haclusterd_proto haclusterd_engine haclusterd_files haclusterd_journal keepalived_conf vipclient haclusterd)
+other_suites=(conformance integration stories model sim lab)
+
+# may_match PATTERN SUITE...: false if the pattern begins with another suite, or is a name that the source of these suites lacks.
+may_match() {
+    local word sources
+    for word in "${library_suites[@]}" "${other_suites[@]}"; do
+        if [[ $1 = "^$word "* ]]; then [[ " ${*:2} " = *" $word "* ]]; return; fi
+    done
+    [[ $1 =~ ^[a-z0-9_:]+$ && "${*:2}" != *"$1"* ]] || return 0
+
+    case $2 in
+        lab) sources=(tests/{lab,hostile,netns}) ;;
+        integration) sources=(tests/{integration,netns}) ;;
+        conformance | stories | model | sim) sources=("tests/$2") ;;
+        *) sources=(src proto tests/{fuzz,released,vipclient,integration/gossip,*.rs}) ;;
+    esac
+    for word in ${1//::/ }; do grep -rqF --include '*.rs' -- "$word" "${sources[@]}" || return; done
+}
+suites=() targets=()
+if may_match "${1:-.}" "${library_suites[@]}"; then suites=("${library_suites[@]}") targets=(--lib); fi
+for suite in "${other_suites[@]}"; do
+    if may_match "${1:-.}" "$suite"; then suites+=("$suite") targets+=(--test "$suite"); fi
+done
+[ ${#suites[@]} != 0 ] || { echo "no test matches $1" >&2; exit 1; }
+
 target=$(cargo metadata --format-version 1 --no-deps --locked | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')
 export logs=$target/tests
 rm -rf "$logs"
@@ -85,11 +121,11 @@ installation=$!
 trap wait EXIT
 
 # Cargo builds the tests, but prints the path of each test program instead of running it.
-timed build cargo test --workspace --exclude haclusterd-benches --lib --test '*' --locked \
+timed build cargo test --workspace --exclude haclusterd-benches "${targets[@]}" --locked \
     --config 'target."cfg(all())".runner = "echo"' >"$logs/programs"
 wait $installation
 
-# Each line of the queue has three fields: PROGRAM SUITE TEST.
+# Each line has three fields: PROGRAM SUITE TEST.
 for suite in "${suites[@]}"; do
     program=$(grep "/$suite-[0-9a-f]*$" "$logs/programs")
     case $suite in
@@ -99,28 +135,57 @@ for suite in "${suites[@]}"; do
     esac |
         sed -n "s|^\(.*\): test$|$program $suite \1|p"
 done >"$logs/all"
-awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' "$logs/all" >"$logs/queue"
+awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' "$logs/all" >"$logs/matching"
 
-# narrow OPTION...: keeps those lines of the queue that grep selects.
-narrow() { grep -E "$@" "$logs/queue" >"$logs/selected" || true; mv "$logs/selected" "$logs/queue"; }
 for list in first long; do
     grep -v -e '^#' -e '^$' tests/$list.txt >"$logs/$list"
-    while read -r pattern; do
+    [ $# != 0 ] || while read -r pattern; do
         grep -qE "$pattern" "$logs/all" || { echo "tests/$list.txt: no test matches $pattern" >&2; exit 1; }
     done <"$logs/$list"
 done
-export SIM_PART=all
-if [ $long ]; then
-    narrow -f "$logs/long"
-elif [ $more ]; then
-    SIM_PART=rest
-    narrow -e ' lab ' -f <(sed 's/.*/ sim &$/' tests/sim/split.txt)
-    narrow -v -f "$logs/first" -f "$logs/long" -e ' releases::mixed::'
-elif [ $# = 0 ]; then
-    SIM_PART=first
-    narrow -v -f "$logs/long" -e ' releases::mixed::'
-    [ $vm ] || narrow -f "$logs/first" -f <(printf ' %s \n' "${suites[@]}" | grep -vw lab)
-fi
+
+# Both take the options of grep, and pass on the lines that these select, or the others.
+only() { grep -E "$@" || true; }
+except() { grep -Ev "$@" || true; }
+mixed=' releases::mixed::'
+# Prints the tests of the chosen parts that run on this machine's kernel.
+choose() {
+    if [ $long ]; then
+        [ $vm ] || only -f "$logs/long" <"$logs/matching"
+    elif [ -z "$first$more$releases$vm" ]; then
+        cat "$logs/matching"
+    fi
+
+    except -f "$logs/long" -e "$mixed" <"$logs/matching" >"$logs/usual"
+    [ ! $first ] || { except ' lab ' <"$logs/usual"; only -f "$logs/first" <"$logs/usual"; }
+    [ ! $more ] || only -e ' lab ' -f <(sed 's/.*/ sim &$/' tests/sim/split.txt) <"$logs/usual" | except -f "$logs/first" |
+        { grep -vxFf "$logs/virtual" || true; }
+    [ ! $releases ] || only "$mixed" <"$logs/matching"
+}
+# Prints those that run in virtual time.
+choose_virtual() {
+    local lab
+    lab=$(grep '/lab-[0-9a-f]*$' "$logs/programs") || lab=true
+    VM_KERNEL=$kernel LAB_LIST_MACHINES=1 "$lab" --nocapture 2>/dev/null | sed -n 's/^Virtual \(.*\)/ lab \1$/p' >"$logs/names"
+    only -f "$logs/names" -e ' integration fence::stopped::' <"$logs/matching" >"$logs/possible"
+
+    if [ $long ]; then
+        only -f "$logs/long" <"$logs/possible"
+    elif [ $vm ]; then
+        if [ $# = 0 ]; then except -f "$logs/long" -e "$mixed"; else cat; fi <"$logs/possible"
+    fi
+    [ ! $releases ] || only "${mixed}site_of" <"$logs/possible"
+}
+{ [ ! "$kernel" ] || choose_virtual "$@"; } >"$logs/virtual"
+choose | awk '!seen[$0]++' >"$logs/real"
+cat "$logs/real" "$logs/virtual" >"$logs/queue"
+[ -s "$logs/queue" ] || { echo "no test matches ${1:-}" >&2; exit 1; }
+
+case $first,$more in
+    yes,) export SIM_PART=first ;;
+    ,yes) export SIM_PART=rest ;;
+    *) export SIM_PART=all ;;
+esac
 
 if grep -qE ' (lab|integration) ' "$logs/queue"; then
     # Many single cases also pass in a user namespace.
@@ -134,24 +199,20 @@ if grep -q ' model ' "$logs/queue"; then . tests/need.sh "$libraries/libjemalloc
 export allocator=
 [ ! -e "$libraries/libjemalloc.so.2" ] || allocator=libjemalloc.so.2
 
-if [ $vm ]; then
-    LAB_LIST_MACHINES=1 "$(grep '/lab-[0-9a-f]*$' "$logs/programs")" --nocapture 2>/dev/null |
-        sed -n 's/^Virtual \(.*\)/ lab \1$/p' >"$logs/virtual"
-    narrow -f "$logs/virtual" -e ' integration fence::stopped::'
-fi
-[ -s "$logs/queue" ] || { echo "no test matches ${1:-}" >&2; exit 1; }
-
 # show TEST: prints why the test has failed, and the end of its output.
 show() {
     printf '\n--- %s\n' "$logs/$1"
     { tail -n 150 "$logs/$1"; echo; grep -a -A 6 'panicked at' "$logs/$1" || true; } | cut -c 1-1000
 }
 
+# run PROGRAM SUITE TEST [virtual]
 run() {
-    local program=$1 suite=$2 test=$3 log="$logs/$2 $3" start=$EPOCHREALTIME verdict=ok
-    case $suite in
-        # jemalloc halves the run time of the model. These may have to wait until all others have ended.
+    local program=$1 suite=$2 test=$3 name="$2 $3${4:+ (virtual)}" start=$EPOCHREALTIME verdict=ok
+    local log=$logs/$name
+    case ${4:-$suite} in
+        # These may have to wait until all others have ended. jemalloc halves the run time of the model.
         stories | model | sim) set -- 0 nice env LD_PRELOAD=$allocator; limit=$((3 * limit)) ;;
+        virtual) set -- 0 env VM_KERNEL="$kernel"; limit=$((3 * limit)) ;;
         # These mostly wait, and must not be late. So they come before computations, virtual machines and other programs.
         *) set -- -10 ;;
     esac
@@ -159,14 +220,14 @@ run() {
     # threads other tests and programs have. The first argument is the session's niceness.
     set -- setsid --wait bash -c '{ echo "$0" >/proc/self/autogroup; } 2>/dev/null; exec timeout --kill-after=10 $limit "$@"' \
         "$@" "$program" --exact "$test" --include-ignored --nocapture
-    echo "$suite $test" >>"$logs/started"
+    echo "$name" >>"$logs/started"
     if [ $verbose ]; then "$@" 2>&1 | tee "$log"; else "$@" </dev/null >"$log" 2>&1; fi || verdict=FAILED
     grep -q '^test result: ok. 1 passed' "$log" || verdict=FAILED
     if [ $verdict = ok ] && grep -q 'NOT RUN: ' "$log"; then verdict=skip; fi
-    printf '%-6s %7d ms  %s %s\n' $verdict $(((${EPOCHREALTIME/./} - ${start/./}) / 1000)) "$suite" "$test" |
+    printf '%-6s %7d ms  %s\n' $verdict $(((${EPOCHREALTIME/./} - ${start/./}) / 1000)) "$name" |
         tee -a "$logs/results"
     # At once, because this run may not reach its end.
-    if [ $verdict = FAILED ] && [ ! $verbose ]; then show "$suite $test"; fi
+    if [ $verdict = FAILED ] && [ ! $verbose ]; then show "$name"; fi
 }
 export -f run show
 
@@ -194,20 +255,21 @@ run_all() {
     local cores=$(($(nproc) < 4 ? $(nproc) : 4))
     # The order by the ends of the names mixes the modules, so that cases with much load do not all run at the same time.
     local slow='takes_back|random_faults| (services|sites|alerts|migrate|handover|vrrp::elections)::|and_back|old_backup|slow_disks|_is_healthy'
-    { awk "/ lab / && /$slow/" "$logs/queue"; awk "/ lab / && !/$slow/" "$logs/queue" | rev | sort | rev; } >"$logs/cases"
+    { only ' lab ' <"$logs/real" | only "$slow"; only ' lab ' <"$logs/real" | except "$slow" | rev | sort | rev; } >"$logs/cases"
+    { only -e "$slow" <"$logs/virtual"; except -e "$slow" <"$logs/virtual" | rev | sort | rev; } | sed 's/$/ virtual/' >"$logs/machines"
+
     if [ $verbose ] || [ $long ]; then
         # Some long tests need the whole machine, or stall it.
-        run_parallel 1 <"$logs/queue"
-    elif [ $vm ]; then
-        { cat "$logs/cases"; awk '!/ lab /' "$logs/queue"; } | run_parallel $cores
-    else
-        # Computations use the processor time that the others leave.
-        awk '/ (stories|model|sim) /' "$logs/queue" | tac | timed 'model and sim, beside the other tests' run_parallel $cores &
-        awk '!/ (stories|model|sim|lab) /' "$logs/queue" | timed 'unit and integration tests' run_parallel $((3 * cores))
-        # These mostly wait.
-        timed lab run_parallel $((8 * cores)) <"$logs/cases"
-        wait
+        cat "$logs/real" "$logs/machines" | run_parallel 1
+        return
     fi
+
+    # Computations use the processor time that the others leave. The shortest come last, so that all cores have work until the end.
+    { cat "$logs/machines"; only ' (stories|model|sim) ' <"$logs/real" | tac; } | timed 'computations and virtual machines, beside the other tests' run_parallel $cores &
+    except ' (stories|model|sim|lab) ' <"$logs/real" | timed 'unit and integration tests' run_parallel $((3 * cores))
+    # These mostly wait.
+    timed lab run_parallel "${LAB_AT_ONCE:-$((8 * cores))}" <"$logs/cases"
+    wait
 }
 # In the background, because bash would delay a trap until a command in the foreground has ended.
 run_all &

@@ -16,10 +16,10 @@ jobs:
           - make lint
           - make test
           - make test-more
+          - make test-vm
+          - make lab-releases
           - make test-user
           - make test-units
-          - make lab-releases
-          - make test-vm
     uses: ./.github/workflows/stage.yml
     with:
       command: ${{ matrix.command }}
