@@ -146,8 +146,8 @@ case "$target $name" in
         run env NEMESIS_SEED="${NEMESIS_SEED:-$(shuf -i 0-999999 -n 1)}" NEMESIS_SECONDS="${NEMESIS_SECONDS:-600}" tests/run.sh -v "$@"
         ;;
     'lab old-kernel') ## The main cases on Linux 5.10, in qemu (CASES: parts of other cases' names)
-        cases='hosts:: failures::three_hosts::daemon failures::three_hosts::host finishing::connections_survive_a_restart
-            cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::waiting'
+        cases='hosts:: failures::three_hosts::daemon failures::three_hosts::host failures::three_hosts::harmless
+            finishing::connections_survive_a_restart cases::fence_is_restored cases::ipv4_and_ipv6 finishing::connections_survive_several finishing::download clients::waiting'
         # shellcheck disable=SC2086 # several words
         run "${cargo[@]}" test --locked --config 'target."cfg(all())".runner = "tests/vm/old-kernel.sh"' --test lab -- \
             --test-threads 1 ${CASES-$cases}

@@ -93,11 +93,6 @@ fn no_request_fails(_: &Lab, seen: &Observation) {
 }
 
 fn harmless_events() -> Vec<Event> {
-    let resumes = |lab: &Lab, seen: &Observation| {
-        no_request_fails(lab, seen);
-        assert!(lab.nodes[0].log().contains("this node keeps its VIPs"));
-    };
-
     vec![
         Event::new("own address disappears briefly", NO_EFFECT, |_| {
             Net.batch(
@@ -121,6 +116,16 @@ fn harmless_events() -> Vec<Event> {
         })
         .also(|lab, _| assert!(!lab.nodes.iter().any(|node| node.log().contains("conflict")))),
         Event::new("nftables is flushed", NO_EFFECT, |_| drop(Net.nft(1, "flush ruleset"))),
+    ]
+}
+
+fn restart_events() -> Vec<Event> {
+    let resumes = |lab: &Lab, seen: &Observation| {
+        no_request_fails(lab, seen);
+        assert!(lab.nodes[0].log().contains("this node keeps its VIPs"));
+    };
+
+    vec![
         Event::new("daemon is restarted", NO_EFFECT, |lab| lab.node(1).restart()).also(resumes),
         Event::new("daemon is killed and started at once", NO_EFFECT, |lab| {
             lab.node(1).kill();
@@ -264,8 +269,13 @@ macro_rules! cases_of_each_site {
 
             #[test]
             fn harmless() {
-                // A restarted owner must have its checks' first results within 3 s.
-                in_virtual_time(|| $site.run(harmless_events()));
+                timed(|| $site.run(harmless_events()));
+            }
+
+            #[test]
+            fn restart() {
+                // The owner must have its checks' first results within 3 s.
+                in_virtual_time(|| $site.run(restart_events()));
             }
 
             #[test]
