@@ -155,8 +155,7 @@ impl Node {
         let options = self.node_options(priority);
         let words: Vec<&str> =
             ["init", "--vip", vip].into_iter().chain(options.iter().map(String::as_str)).collect();
-        // Earlier releases lack the option, and add no check.
-        let is_unchecked = (self.only_votes || !self.watches_nginx) && self.program == own_program();
+        let is_unchecked = self.only_votes || !self.watches_nginx;
         let no_checks: &[&str] = if is_unchecked { &["--no-checks"] } else { &[] };
         self.must(&[&words, self.init_options, no_checks].concat());
         if self.only_files {

@@ -71,7 +71,7 @@ fn recovery_by_a_removed_node_is_void() {
 }
 
 #[test]
-fn recovery_lasts_without_the_key_level() {
+fn recovery_lasts_in_a_cluster_without_settings() {
     in_parallel(|| {
         let mut lab = Lab::form_with_only_files(THREE, VIP);
         lose_majority(&mut lab, "token create");

@@ -148,7 +148,7 @@ keys! {
         /// Only these nodes may change the members and settings of the cluster.
         /// Values: list of node names. Default: all nodes.
         MANAGED_FROM("managed_from", Cluster): Vec<String> = texts(name);
-        /// This key has no effect. If an earlier `haclusterd init` has written it, leave it, because nodes compare it.
+        /// This key has no effect, but nodes compare it. If an earlier `haclusterd init` has written it, leave it in that cluster.
         /// Values: 2.
         LEVEL("level", Cluster): u8 = number(level);
     }
