@@ -372,9 +372,9 @@ fn address_of_a_removed_vip_can_be_added_by_hand() {
 fn address_that_already_serves_clients_keeps_answering_until_the_cluster_has_an_owner() {
     in_parallel(|| {
         let mut lab = Lab::create(&["member", crate::lab::JOINS_LATER], VIP, |node| {
-            // Otherwise lb1 takes the VIP back as soon as the address is gone.
-            node.config_changes.push(("[[vip]]", "[[vip]]\npreempt = false".into()));
             if node.host == 1 {
+                // Otherwise lb1 takes the VIP back as soon as the address is gone.
+                node.config_changes.push(("[[vip]]", "[[vip]]\npreempt = false".into()));
                 change_address(Net, 1, "add", VIP);
             }
         });
