@@ -104,10 +104,13 @@ fn vrrp_decides_while_the_vip_is_in_both_configurations() {
 /// The cluster's lease is much shorter than the three intervals for which a master keeps its addresses.
 #[test]
 fn renewals_of_a_vip_leave_a_virtual_router_its_own_end() {
-    // The restarted owner must have its check's first result within 3 s.
-    in_virtual_time(|| {
-        // Only lb1 gets the virtual router, and so only lb1 must get the VIP.
-        let mut lab = Lab::form_with_only_files(&["member", "member", "witness"], "10.0.0.99/24");
+    in_parallel(|| {
+        let mut lab = Lab::form_with(&["member", "member", "witness"], "10.0.0.99/24", |node| {
+            // Only lb1 gets the virtual router, and so only lb1 must get the VIP.
+            node.only_files = true;
+            // After the restart, a check without a result within 3 s would cost it the VIP.
+            node.watches_nginx = false;
+        });
         lab.vip = vec![ADDRESS];
         let base = lab.nodes[0].config();
         let router = vrrp_config().replace("100ms", "1s");
