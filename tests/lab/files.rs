@@ -53,7 +53,14 @@ pub fn trust(node: &Node, names: &[&str]) {
 
 /// Members that trust each other, and have a first version.
 pub fn sharing(hosts: usize) -> Lab {
-    let lab = Lab::form_with(&THREE[..hosts], VIP, prepare);
+    sharing_with(hosts, |_| {})
+}
+
+fn sharing_with(hosts: usize, change: impl Fn(&mut Node)) -> Lab {
+    let lab = Lab::form_with(&THREE[..hosts], VIP, |node| {
+        prepare(node);
+        change(node);
+    });
     lab.nodes.iter().for_each(|node| trust(node, &["lb1", "lb2", "lb3"][..hosts]));
     lab.until_ok(1..=hosts);
     lab.nodes[0].must(&["files", "push"]);

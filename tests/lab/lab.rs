@@ -316,9 +316,19 @@ impl Lab {
 
 /// Returns what clients and the monitors on `hosts` observe while `steps` runs, and shortly before.
 pub fn observe(net: Net, hosts: &[usize], vip: &[IpAddr], steps: impl FnOnce()) -> Observation {
+    observe_every(timing::request_interval(), net, hosts, vip, steps)
+}
+
+/// Like [`observe`], with this time between requests. They take most of the processor time of a virtual machine.
+pub fn observe_every(
+    interval: Duration,
+    net: Net,
+    hosts: &[usize],
+    vip: &[IpAddr],
+    steps: impl FnOnce(),
+) -> Observation {
     let monitor = AddressMonitor::new(net, hosts, vip);
-    let clients: Vec<_> =
-        vip.iter().map(|address| ClientThread::start(net, *address, timing::request_interval())).collect();
+    let clients: Vec<_> = vip.iter().map(|address| ClientThread::start(net, *address, interval)).collect();
     std::thread::sleep(TIME_BEFORE_FAULT);
     steps();
     clients.iter().for_each(ClientThread::stop);

@@ -2,7 +2,7 @@
 
 mod fleet;
 
-use crate::lab::{Lab, observe};
+use crate::lab::{Lab, observe_every};
 use crate::net::{Net, STRANGER};
 use crate::node::Node;
 use crate::orders::ends;
@@ -26,7 +26,7 @@ fn replace_hosts(size: usize, replacements: usize, is_in_aws: bool) {
     for (round, new) in spares.into_iter().enumerate() {
         let hosts: Vec<usize> = fleet.names.keys().copied().chain([new]).collect();
         let name = if round % 4 < 2 { format!("lb{new}") } else { fleet.names[&hosts[0]].clone() };
-        let seen = observe(Net, &hosts, &fleet.lab.vip.clone(), || {
+        let seen = observe_every(Duration::from_millis(50), Net, &hosts, &fleet.lab.vip.clone(), || {
             fleet.terminate(hosts[0], round % 2 == 1);
             fleet.boot(new, &name);
             fleet.until_whole();

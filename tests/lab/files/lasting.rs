@@ -1,12 +1,17 @@
 //! Differences that only become a problem after minutes, and their remedies.
 
-use super::{has, served, shared, sharing, trust, until_all_have, write_site};
+use super::{has, served, shared, sharing_with, trust, until_all_have, write_site};
 use crate::administration::until_reported;
-use crate::in_virtual_time;
 use crate::lab::Lab;
 use crate::orders::ends;
+use crate::{in_virtual_time, timing};
 use std::thread::sleep;
 use std::time::Duration;
+
+/// With fewer adverts, a virtual minute takes less processor time.
+fn pair() -> Lab {
+    sharing_with(2, |node| node.variables.push(timing::FORCE_LONG_TIMERS))
+}
 
 /// `status` must be `OK` until shortly before this many minutes have passed, and then have the problem.
 #[track_caller]
@@ -20,7 +25,7 @@ fn is_reported_after(lab: &Lab, minutes: u64, text: &str) {
 #[test]
 fn refused_edit_that_a_boot_loads_keeps_the_vip_away_and_is_reported() {
     in_virtual_time(|| {
-        let mut lab = sharing(2);
+        let mut lab = pair();
         lab.node(1).stop();
         lab.until_owned_by(2);
         write_site(&lab.nodes[0], "return 200 refused;");
@@ -40,7 +45,7 @@ fn refused_edit_that_a_boot_loads_keeps_the_vip_away_and_is_reported() {
 #[test]
 fn equal_edits_become_a_version_and_must_be_loaded_everywhere() {
     in_virtual_time(|| {
-        let lab = sharing(2);
+        let lab = pair();
         lab.nodes.iter().for_each(|node| write_site(node, "return 200 v2;"));
         lab.nodes[0].nginx.reload();
 
@@ -56,7 +61,7 @@ fn equal_edits_become_a_version_and_must_be_loaded_everywhere() {
 #[test]
 fn other_paths_and_trust_in_one_direction_are_reported() {
     in_virtual_time(|| {
-        let lab = sharing(2);
+        let lab = pair();
         ends(&lab, 2, "files trust lb1 --path /mnt/some", 0, "/mnt is no longer shared");
         is_reported_after(&lab, 2, "lb1 shares /mnt, but lb2 does not");
         trust(&lab.nodes[1], &["lb1"]);
