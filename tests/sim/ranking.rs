@@ -119,14 +119,17 @@ fn owner(site: &Site) -> usize {
 }
 
 #[test]
-fn clients_are_served_if_any_node_can_unless_the_weights_say_otherwise() {
+fn all_nodes_show_one_order_and_clients_are_served_unless_the_weights_say_otherwise() {
     for seed in part_of(seeds()) {
         let site = random_site(seed);
+        let order = |at| site.status(at).ranking.iter().map(|rank| rank.node.clone()).collect::<Vec<_>>();
         let (plan, hosts) = (&site.world.plan, &site.world.hosts);
         let members = status(&site.world, 0).members;
         let is_served = site.answered_by().is_some();
 
         for (at, host) in hosts.iter().enumerate() {
+            assert_eq!(order(at), order(0), "seed {seed}");
+
             let own = members[at].priority.unwrap_or(members[at].base_priority);
             let is_outranked =
                 members[owner(&site)].priority.is_some_and(|priority| priority >= own || !plan.preempt);
@@ -142,17 +145,6 @@ fn clients_are_served_if_any_node_can_unless_the_weights_say_otherwise() {
                     "seed {seed}: n{at}"
                 );
             }
-        }
-    }
-}
-
-#[test]
-fn all_nodes_show_the_same_order() {
-    for seed in part_of(seeds()) {
-        let site = random_site(seed);
-        let order = |at| site.status(at).ranking.iter().map(|rank| rank.node.clone()).collect::<Vec<_>>();
-        for at in 1..site.world.hosts.len() {
-            assert_eq!(order(at), order(0), "seed {seed}");
         }
     }
 }
