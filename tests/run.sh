@@ -11,7 +11,7 @@
 #   --more      the lab's other cases, and the further seeds of the tests in tests/sim/split.txt
 #   --releases  the cases with nodes of the last release
 #   --vm        the tests that can use virtual time, in virtual machines (tests/vm/run.sh) with the kernel that VM_KERNEL names, or
-#               with the one from `make vm-kernel`. --more then leaves those out.
+#               with the one from `make vm-kernel`. --more and --releases then leave those out.
 #   --long      only the tests of tests/long.txt; with --vm, only those in virtual time
 #
 # LAB_AT_ONCE: the number of lab cases that run at the same time [default: 8 for each core, at most 32]
@@ -83,6 +83,7 @@ other_suites=(conformance integration stories model sim lab)
 # may_match PATTERN SUITE...: false if the pattern begins with another suite, or is a name that the source of these suites lacks.
 may_match() {
     local word sources
+    [[ $1 != *'|'* ]] || return 0
     for word in "${library_suites[@]}" "${other_suites[@]}"; do
         if [[ $1 = "^$word "* ]]; then [[ " ${*:2} " = *" $word "* ]]; return; fi
     done
@@ -97,7 +98,11 @@ may_match() {
     for word in ${1//::/ }; do grep -rqF --include '*.rs' -- "$word" "${sources[@]}" || return; done
 }
 suites=() targets=()
-if may_match "${1:-.}" "${library_suites[@]}"; then suites=("${library_suites[@]}") targets=(--lib); fi
+if [[ $vm$releases && ! $first$more ]]; then
+    other_suites=(${vm:+integration} lab)
+elif may_match "${1:-.}" "${library_suites[@]}"; then
+    suites=("${library_suites[@]}") targets=(--lib)
+fi
 for suite in "${other_suites[@]}"; do
     if may_match "${1:-.}" "$suite"; then suites+=("$suite") targets+=(--test "$suite"); fi
 done
@@ -139,7 +144,7 @@ awk -v pattern="${1:-.}" '$2 " " $3 ~ pattern' "$logs/all" >"$logs/matching"
 
 for list in first long; do
     grep -v -e '^#' -e '^$' tests/$list.txt >"$logs/$list"
-    [ $# != 0 ] || while read -r pattern; do
+    [[ $# != 0 || ! $first$more ]] || while read -r pattern; do
         grep -qE "$pattern" "$logs/all" || { echo "tests/$list.txt: no test matches $pattern" >&2; exit 1; }
     done <"$logs/$list"
 done
@@ -158,9 +163,10 @@ choose() {
 
     except -f "$logs/long" -e "$mixed" <"$logs/matching" >"$logs/usual"
     [ ! $first ] || { except ' lab ' <"$logs/usual"; only -f "$logs/first" <"$logs/usual"; }
-    [ ! $more ] || only -e ' lab ' -f <(sed 's/.*/ sim &$/' tests/sim/split.txt) <"$logs/usual" | except -f "$logs/first" |
-        { grep -vxFf "$logs/virtual" || true; }
-    [ ! $releases ] || only "$mixed" <"$logs/matching"
+    {
+        [ ! $more ] || only -e ' lab ' -f <(sed 's/.*/ sim &$/' tests/sim/split.txt) <"$logs/usual" | except -f "$logs/first"
+        [ ! $releases ] || only "$mixed" <"$logs/matching"
+    } | { grep -vxFf "$logs/virtual" || true; }
 }
 # Prints those that run in virtual time.
 choose_virtual() {
@@ -268,7 +274,9 @@ run_all() {
     { cat "$logs/machines"; only ' (stories|model|sim) ' <"$logs/real" | tac; } | timed 'computations and virtual machines, beside the other tests' run_parallel $cores &
     except ' (stories|model|sim|lab) ' <"$logs/real" | timed 'unit and integration tests' run_parallel $((3 * cores))
     # These mostly wait.
-    timed lab run_parallel "${LAB_AT_ONCE:-$((8 * cores))}" <"$logs/cases"
+    except "$mixed" <"$logs/cases" | timed lab run_parallel "${LAB_AT_ONCE:-$((8 * cores))}"
+    # Each restarts many daemons, which must be back within a lease.
+    only "$mixed" <"$logs/cases" | timed 'with the last release' run_parallel $((2 * cores))
     wait
 }
 # In the background, because bash would delay a trap until a command in the foreground has ended.

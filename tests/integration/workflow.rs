@@ -12,7 +12,8 @@ fn lines_after(prefix: &str, file: &str) -> Vec<String> {
 #[test]
 fn workflow_has_a_job_for_each_target_of_ci_run() {
     let stages = lines_after("make ", ".ci/run");
-    let targets: Vec<_> = stages.iter().flat_map(|stage| stage.split(' ')).filter(|word| !word.starts_with('-')).collect();
+    let targets: Vec<_> =
+        stages.iter().flat_map(|stage| stage.split(' ')).filter(|word| !word.starts_with('-')).collect();
     assert_eq!(targets[..2], ["lint", "test"]);
     assert_eq!(lines_after("- make ", ".github/workflows/test.yml"), targets);
 }
