@@ -133,8 +133,9 @@ case "$target $name" in
         ;;
 
     # The lab needs root.
-    'lab all') ## The default: all cases of the whole program on several hosts
-        run tests/run.sh '^lab '
+    'lab all') ## The default: the cases of the whole program on several hosts, without those of long.txt
+        # Those load large rulesets or take the whole machine, so others would fail beside them.
+        run tests/run.sh --first --more '^lab '
         ;;
     'lab nemesis') ## Random faults or sites (NEMESIS_SECONDS=600; tests/README.md has more variables)
         case ${NEMESIS_SITES-} in

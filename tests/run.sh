@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# run.sh [-v] [PART...] [PATTERN]: builds and runs the tests whose line matches the regular expression PATTERN: '^lab ' for the whole lab,
+# run.sh [-v] [PART...] [PATTERN]: builds and runs the tests whose line matches the regular expression PATTERN: '^sim ' for a whole suite,
 # 'nginx_killed' for a single case. Prints a line for each test, and stores its output in a file. The suites `lab` and `integration` need
 # root, and their programs are installed. Only the suites that can match are built.
 #
