@@ -206,6 +206,12 @@ case "$target $name" in
         run "${cargo[@]}" build --release --locked -p haclusterd -p vipclient
         run tests/docker.sh "$(target_directory)"
         ;;
+    'recipe files') ## The shared files of HAProxy, Caddy, Unbound and nginx under Compose, with systemd; needs micromamba (SERVICES: only these)
+        build_debug
+        for service in ${SERVICES:-haproxy caddy unbound compose}; do
+            run env UNITS_CASE=files SERVICE="$service" tests/units.sh "$program"
+        done
+        ;;
     'recipe firewalls') ## Three nodes under firewalld, ufw and Docker (FIREWALLS: only these)
         build_debug
         # shellcheck disable=SC2086 # several words

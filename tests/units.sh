@@ -3,7 +3,8 @@
 # step. No unit may fail, and commands must reach the daemon. lb1 has no nginx, and lb2 has. The first pair of hosts also has
 # haclusterd-keepalived.
 #
-#   UNITS_CASE  rpm, haproxy or certbot: run that units-*.sh instead
+#   UNITS_CASE  rpm, haproxy, certbot or files: run that units-*.sh instead
+#   SERVICE     for the case files: haproxy, caddy, unbound or compose
 #   CERTBOT     for the case certbot: debian, or newest for the latest release from PyPI [default: debian]
 #   UNITS_ROOT  a Debian system with systemd and nginx, whose /usr the containers get [default: this machine]
 #
@@ -41,6 +42,11 @@ if [ "${UNITS_CASE-}" = certbot ] && [ "${CERTBOT-}" = newest ] && [ -z "${UNITS
     . "$source/tests/need.sh" /usr/share/python-wheels:python3-venv
     [ -e "$UNITS_DEBS/newest/bin/pip" ] || /usr/bin/python3 -m venv "$UNITS_DEBS/newest"
     "$UNITS_DEBS/newest/bin/pip" install --quiet --disable-pip-version-check --upgrade certbot certbot-nginx
+fi
+if [ "${UNITS_CASE-}" = files ] && [ -z "${UNITS_INSIDE-}" ]; then
+    # shellcheck source=/dev/null
+    . "$source/tests/services/${SERVICE:?name a file in tests/services, such as SERVICE=caddy}.sh"
+    prepare
 fi
 
 # Runs in its own namespaces, so its processes, networks and mounts always end with it.
