@@ -14,6 +14,7 @@
 # It defines these functions:
 #
 #   prepare         installs or downloads programs on this machine, before the namespaces exist; it can only use $source
+#                   and `download_packages`
 #   add_service_to_host
 #                   gives a booted host with haclusterd's package the service, which must start at each later boot
 #   set_up          follows the page until the cluster runs and has made the first push, with the answer "first"

@@ -27,16 +27,22 @@ binary=$(realpath "${1:?usage: units.sh BINARY}") source=$(dirname "$(realpath "
 # shellcheck source=/dev/null
 [ "${UNITS_CASE-}" != certbot ] || . "$source/tests/need.sh" /usr/bin/python3:python3 openssl:openssl curl:curl
 
-# The packages are only unpacked on the hosts. Installing them here would enable certbot's timer.
-export UNITS_DEBS=$source/target/test-certbot
-debs=(certbot python3-certbot-nginx pebble cron)
-if [ "${UNITS_CASE-}" = certbot ] && ! grep -qsx "${debs[*]}" "$UNITS_DEBS/complete"; then
-    mkdir -p "$UNITS_DEBS/partial"
+# download_packages DIRECTORY PACKAGE...: the packages are only unpacked on the hosts. Installing them here would enable their units.
+download_packages() {
+    ! grep -qsx "${*:2}" "$1/complete" || return 0
+    mkdir -p "$1/partial"
     apt-get update -qq
-    apt-get install -qq --download-only --reinstall --no-install-recommends \
-        -o Dir::Cache::archives="$UNITS_DEBS" -o APT::Sandbox::User=root "${debs[@]}"
-    echo "${debs[*]}" >"$UNITS_DEBS/complete"
-fi
+    apt-get install -qq --download-only --reinstall --no-install-recommends -o Dir::Cache::archives="$1" -o APT::Sandbox::User=root "${@:2}"
+    echo "${*:2}" >"$1/complete"
+}
+# unpack_packages DIRECTORY ROOT
+unpack_packages() {
+    local deb
+    for deb in "$1"/*.deb; do dpkg-deb --fsys-tarfile "$deb" | tar --extract --keep-directory-symlink --directory "$2"; done
+}
+
+export UNITS_DEBS=$source/target/test-certbot
+[ "${UNITS_CASE-}" != certbot ] || download_packages "$UNITS_DEBS" certbot python3-certbot-nginx pebble cron
 if [ "${UNITS_CASE-}" = certbot ] && [ "${CERTBOT-}" = newest ] && [ -z "${UNITS_INSIDE-}" ]; then
     # shellcheck source=/dev/null
     . "$source/tests/need.sh" /usr/share/python-wheels:python3-venv
