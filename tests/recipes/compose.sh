@@ -1,29 +1,19 @@
 #!/usr/bin/env bash
 # compose.sh DIRECTORY HACLUSTERD [NETWORK...]: follows docs/guide/docker.md on two hosts, each with a dockerd of its own.
 # NETWORK is that of the proxy: host or published. `make recipe NAME=compose` runs this.
-# Debian's packages are unpacked in DIRECTORY: installing them would enable their services. No image is pulled.
+# The programs are unpacked in DIRECTORY, and no image is pulled. ../services/compose.sh tests the section on shared files.
 set -euo pipefail
 # shellcheck source=tests/recipes/lab.sh
 . "$(dirname "$0")/lab.sh"
+# shellcheck source=tests/recipes/docker-tools.sh
+. "$tests/recipes/docker-tools.sh"
 # shellcheck source=/dev/null
 . "$tests/need.sh" nginx:nginx-light curl:curl nft:nftables iptables:iptables
 page=docs/guide/docker.md
 recipes=$(cat "$tests/../$page")
 hosts=(lb1 lb2) vip=10.0.0.100 networks=("${@:3}")
 
-if [ ! -e "$programs/installed" ]; then
-    command -v micromamba >/dev/null || fail "Compose and Traefik come from conda-forge: put micromamba into PATH"
-    echo "unpacking Docker and Caddy from Debian, and Compose and Traefik from conda-forge, into $programs"
-    mkdir -p "$programs/debs/partial"
-    apt-get update -qq
-    apt-get install -qq --download-only --reinstall --no-install-recommends \
-        -o Dir::Cache::archives="$programs/debs" -o APT::Sandbox::User=root docker.io caddy
-    for deb in "$programs"/debs/*.deb; do dpkg-deb --extract "$deb" "$programs"; done
-    rm -r "$programs/debs"
-    micromamba create --quiet --yes --root-prefix "$programs/cache" --prefix "$programs/conda" --override-channels \
-        --channel conda-forge docker-compose traefik
-    touch "$programs/installed"
-fi
+unpack_docker "$programs"
 if [ -z "${RECIPE_INSIDE-}" ]; then
     [ $# -gt 2 ] || networks=(published host)
     for network in "${networks[@]}"; do
@@ -43,7 +33,7 @@ mount -t overlay -o "lowerdir=$programs/usr:/usr" overlay /usr
 enter_lab
 trap 'show_logs_after_failure $?; remove_containers' EXIT
 mkdir -p .docker/cli-plugins
-ln -s "$(find /run/programs/conda -type f -name docker-compose -print -quit)" .docker/cli-plugins
+ln -s "$(compose_plugin /run/programs)" .docker/cli-plugins
 
 # Gives a host its own /run, /opt and /srv, and starts its engine. Its /etc and /var/lib are already private.
 start_docker() {
@@ -70,26 +60,6 @@ restart_engine() {
 # A container that ends with the namespaces would leave its cgroup behind.
 remove_containers() {
     for host in "${hosts[@]}"; do quietly_at "$host" sh -c 'docker ps -aq | xargs -r docker rm --force' >/dev/null; done
-}
-
-# The image has the paths and the stop signal of the official one. Its page names the host, and /slow takes 8 s.
-import_nginx() {
-    mkdir -p image/{etc/nginx/conf.d,var/{lib,log}/nginx,run,www}
-    cp /etc/{passwd,group} image/etc
-    echo "$1" >image/www/index.html
-    truncate -s 8M image/www/slow
-    ln -s /dev/stdout image/var/log/nginx/access.log
-    ln -s /dev/stderr image/var/log/nginx/error.log
-    echo 'events {} http { include conf.d/*.conf; }' >image/etc/nginx/nginx.conf
-    echo 'server { listen 80; root /www; limit_rate 1m; }' >image/etc/nginx/conf.d/default.conf
-    install -D -t image/bin "$(command -v nginx)"
-    # Traefik and Caddy run in this image too.
-    ldd image/bin/nginx /usr/bin/caddy | sed -n 's|^\t[^/]*\(/[^ ]*\).*|\1|p' | sort -u | xargs cp --parents -t image
-    tar -c -C image . | quietly_at "$1" docker import - nginx
-    rm -r image
-    # `docker import` cannot set the stop signal.
-    quietly_at "$1" docker create --name template --stop-signal SIGQUIT nginx nginx -g 'daemon off;'
-    quietly_at "$1" docker commit template nginx
 }
 
 compose() { at "$1" docker compose --progress quiet --project-directory /srv/site "${@:2}"; }
@@ -214,7 +184,8 @@ start_proxy() {
 say "$network: starting the containers"
 for host in "${hosts[@]}"; do
     start_docker "$host"
-    import_nginx "$host"
+    # Traefik and Caddy run in this image too.
+    import_nginx "$host" /usr/bin/caddy
     follow "$host" "Start the containers" $files
 done
 
