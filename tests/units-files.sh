@@ -23,10 +23,20 @@
 #   add_typo        makes an edit that fails the test on each host
 #   break_service   makes an edit that passes the test and the reload, but breaks a check or closes the VIP's port
 #   stop_service, start_service
+#   slow_down_reload, speed_up_reload
+#                   optional: only for a service without the key files.reload
 #   further_steps   optional: runs last, while lb1 owns the VIP and the client asks it
 : "${vip:?}" "${host:?}" "${source:?}" "${SERVICE:?}"
 
 further_steps() { :; }
+slow_down_reload() {
+    # shellcheck disable=SC2016 # A script.
+    write /var/slowly 'sleep 8; exec "$@"'
+    run sed -i 's|^reload = \[|&"/bin/sh", "/var/slowly", |' /etc/haclusterd/haclusterd.toml
+    run grep slowly /etc/haclusterd/haclusterd.toml
+}
+# shellcheck disable=SC2016 # A script.
+speed_up_reload() { write /var/slowly 'exec "$@"'; }
 # shellcheck source=/dev/null
 . "$source/tests/services/$SERVICE.sh"
 : "${page:?}" "${hosts:?}" "${shared:?}" "${typo_error:?}" "${break_error:?}"
@@ -59,6 +69,12 @@ follow() {
     commands=$(block "$@")
     run bash -ec "$commands"
     cat output
+}
+# add_settings HEADING N: adds that block of TOML to the cluster settings.
+add_settings() {
+    block "$@" toml >"$host/root/var/more.toml"
+    # shellcheck disable=SC2016 # The last line, for sed.
+    run env 'EDITOR=sed -i "\$r /var/more.toml"' haclusterd settings edit
 }
 # Runs the line that the last command has printed on all backups.
 join_backups() {
@@ -124,7 +140,8 @@ check_requests() {
 
 # stops_at_first_backup PATTERN: pushes lb1's edits, which must fail on lb2 before any other host loads them. Then drops the edits.
 stops_at_first_backup() {
-    refused "^lb2 .*($1).*; restored" haclusterd files push
+    refused "^lb2 .*($1)" haclusterd files push
+    grep -q '; restored' output || fail "lb2 must get its old files back"
     ! grep -qE '^lb[13] ' output || fail "the push went on"
     on_all must_serve "$current"
     restore
@@ -205,6 +222,8 @@ current=fourth
 
 say "The preferred host is off during a push, and catches up before it gets the VIP"
 stop_requests "$current"
+# Otherwise, lb1 could catch up so soon that even a VIP which does not wait would be late enough.
+slow_down_reload
 shut_down
 on lb2 wait_for status_has ^DEGRADED
 on lb2 wait_for answers "$vip" "$current"
@@ -221,6 +240,7 @@ must_serve "$current"
 all_are_equal || fail "lb1 has got the VIP before it has caught up"
 on_all within 30 has_verdict
 check_requests "$current"
+speed_up_reload
 
 further_steps
 stop_requests "$current"

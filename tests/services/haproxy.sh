@@ -5,7 +5,7 @@ page=services.md hosts=(lb1 lb2 lb3) units=(haclusterd.service haproxy.service) 
 typo_error="unknown keyword 'typo'" break_error=443
 
 debs=$source/target/test-files/haproxy certbot_debs=$source/target/test-files/certbot
-config=$shared/haproxy.cfg shop=shop.example.com ca=10.0.0.50
+config=$shared/haproxy.cfg shop=shop.example.com ca=10.0.0.50 slow_reload=/etc/systemd/system/haproxy.service.d/slow.conf
 
 prepare() {
     # shellcheck source=/dev/null
@@ -53,6 +53,13 @@ add_typo() { echo typo >>"$host/root$config"; }
 break_service() { sed -i 's/bind :443/bind :4433/' "$host/root$config"; }
 stop_service() { run systemctl stop haproxy; }
 start_service() { run systemctl start haproxy; }
+slow_down_reload() {
+    write $slow_reload $'[Service]\nExecReload=\nExecReload=/bin/sleep 8\nExecReload=/bin/kill -USR2 $MAINPID'
+}
+speed_up_reload() {
+    run rm $slow_reload
+    run systemctl daemon-reload
+}
 
 has_certificate_for() { ask "10.0.0.1${host#lb}" "$1" >/dev/null || fail "expected a certificate for $1"; }
 serial() { in_client openssl s_client -connect "10.0.0.1${host#lb}:443" -servername $shop </dev/null 2>/dev/null | openssl x509 -noout -serial; }
@@ -115,12 +122,18 @@ further_steps() {
     on_all within 30 has_verdict
     check_requests "${current:?}"
 
+    say "A mistake that only fails the test on the other hosts stops at the first backup"
+    write /var/only-here.acl 192.0.2.1
+    change lonely
+    echo '    http-request deny if { src -f /var/only-here.acl }' >>"$host/root$config"
+    stops_at_first_backup "test has failed"
+
     say "A port that is in use on the first backup"
     on lb2 run systemd-run --unit other python3 -m http.server 8081 --directory /var/empty
     on lb2 wait_for listens_on :8081
     change blocked
     printf 'frontend new\n    bind :8081\n    default_backend app\n' >>"$host/root$config"
-    stops_at_first_backup 'worker|reload'
+    stops_at_first_backup 'refused the reload'
     on lb2 run systemctl stop other
 
     say "A second directory and a variable in /etc/default/haproxy"
@@ -142,4 +155,15 @@ further_steps() {
     echo typo >>"$host/root$shared/conf.d/more.cfg"
     refused "more.cfg.*$typo_error" haclusterd files push
     restore
+
+    say "A stopped HAProxy is tested with that directory and variable too"
+    on lb2 stop_service
+    wait_for status_has ^DEGRADED
+    change seventh
+    push
+    grep -q '^lb2 .*tested; HAProxy does not run' output || fail "expected that lb2 only tests the files"
+    on lb2 start_service
+    on_all wait_for serves seventh
+    check_requests "$current|seventh"
+    current=seventh
 }
