@@ -8,8 +8,14 @@ haclusterd_priority: 100
 haclusterd_interface: ""
 haclusterd_config: ""
 haclusterd_files_hosts: []
-haclusterd_files_paths: [/etc/nginx, /etc/letsencrypt]
+# The same choice as that of `haclusterd files trust`.
+haclusterd_files_paths: >-
+  {{ ['/etc/haproxy']
+  if haclusterd_config is search('(?m)^[^#\n]*program *= *.haproxy.') and haclusterd_config is not search('(?m)^[^#\n]*kind *= *.nginx.')
+  else ['/etc/nginx', '/etc/letsencrypt'] }}
 haclusterd_files_ignore: []
+haclusterd_files_test: []
+haclusterd_files_reload: []
 haclusterd_first: "{{ groups['haclusterd'] | first }}"
 haclusterd_force_leave: false
 haclusterd_safe_to_stop_retries: 30

@@ -24,15 +24,25 @@ argument_specs:
       haclusterd_config:
         description: The configuration without the table `[node]`
       haclusterd_files_hosts:
-        description: The hosts of the inventory that share nginx's files, and so trust each other
+        description: The hosts of the inventory that share a service's files, and so trust each other
         type: list
         elements: str
       haclusterd_files_paths:
-        description: The directories that they share
+        description: >-
+          The directories that they share. The default is /etc/haproxy if `haclusterd_config` checks HAProxy and not nginx,
+          and otherwise /etc/nginx and /etc/letsencrypt
         type: list
         elements: str
       haclusterd_files_ignore:
         description: Patterns of the files that belong to each host, and are neither sent nor compared. Empty it before a rollback to 0.7.0
+        type: list
+        elements: str
+      haclusterd_files_test:
+        description: The command that tests the shared files, as a list of words. Empty it before a rollback to 0.7.0
+        type: list
+        elements: str
+      haclusterd_files_reload:
+        description: The command that makes the service load them. Set both commands or neither. Empty it before a rollback to 0.7.0
         type: list
         elements: str
       haclusterd_first:
