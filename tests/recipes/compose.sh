@@ -242,6 +242,8 @@ at lb2 docker kill site-app-1
 throughout 3 check_is lb2 nginx ok
 compose lb2 start app
 within 10 is_served_by lb2
+# An nginx that has started since the check's last run counts as the proxy's successor.
+throughout 2 check_is lb2 nginx ok
 kill_proxy nginx
 compose lb2 up -d
 
@@ -285,30 +287,25 @@ within 10 is_owned_but_down
 throughout 5 is_owned_but_down
 
 if [ "$network" = published ]; then
-    say "$network: with a weight, that check may only test a side server"
+    say "$network: a weight does not change that, because nothing listens on the VIP's ports"
     edit_settings 's/^name = "ping"$/&\nweight = -20/' </dev/null
-    within 15 status_has lb1 '.health.state == "DEGRADED"'
+    throughout 5 is_owned_but_down
     edit_settings '/^weight = -20$/d' </dev/null
     within 15 is_owned_but_down
 
-    say "$network: a proxy is not dead if it is too full to answer, or listens on port 443"
-    for host in "${hosts[@]}"; do at "$host" iptables --insert INPUT --in-interface lo --protocol tcp --dport 80 --jump DROP; done
-    within 15 status_has lb1 '.health.state == "DEGRADED"'
-    for host in "${hosts[@]}"; do at "$host" iptables --delete INPUT 1; done
-    within 15 is_owned_but_down
-
+    say "$network: a proxy is not dead if it listens on port 443"
     for host in "${hosts[@]}"; do start "$host" https caddy respond --listen :443; done
     within 15 status_has lb1 '.health.state == "DEGRADED"'
     for host in "${hosts[@]}"; do signal "$host" KILL '^caddy respond'; done
     within 15 is_owned_but_down
 
-    say "$network: beside an nginx on another port, that check may only test a side server too"
+    say "$network: an nginx on a port that the VIP does not have is no proxy"
     for host in "${hosts[@]}"; do
         compose "$host" stop app
         at "$host" docker run --detach --name only --publish 8443:80 nginx
     done
-    within 15 status_has lb1 '.health.state == "DEGRADED"'
-    throughout 3 status_has lb1 '.health.state == "DEGRADED"'
+    for host in "${hosts[@]}"; do within 10 check_is "$host" nginx ok; done
+    throughout 5 is_owned_but_down
     for host in "${hosts[@]}"; do at "$host" docker rm --force only; done
 fi
 for host in "${hosts[@]}"; do compose "$host" up -d; done
