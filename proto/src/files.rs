@@ -20,8 +20,14 @@ pub enum FilesRequest {
     Restore(RestoreOptions),
     /// List the last versions of these paths. Empty: of all.
     History(Vec<PathBuf>),
-    /// List the files that nginx reads, except those in its `local/` and `modules-enabled/`.
-    Reads,
+    /// List the files that nginx or HAProxy reads, except those in nginx's `local/` and `modules-enabled/`. It fails if no service
+    /// could load the files with these keys of `[files]`.
+    Reads {
+        /// Directories.
+        paths: Vec<PathBuf>,
+        /// `test` and `reload`. They are not run.
+        commands: Option<(Vec<String>, Vec<String>)>,
+    },
     /// Show how far the push with this number has got.
     Progress(u64),
     /// Compare this host's files with those of this member. `None`: with the last push.
@@ -44,7 +50,7 @@ pub enum FilesResponse {
     Diff(String),
     /// The newest version of each path comes first.
     History(Vec<HistoryEntry>),
-    /// The main file comes first. Empty: the files fail their test.
+    /// The main file comes first. Empty: they are not known.
     Reads(Vec<PathBuf>),
 }
 
@@ -71,7 +77,7 @@ pub struct PushOptions {
     pub user: Option<String>,
     /// Replace other hosts' own edits, and versions that have forked.
     pub overwrite: bool,
-    /// Do not compare the sites' answers, and allow large removals.
+    /// Do not compare answers, checks and ports, and allow large removals.
     pub force: bool,
     /// Only ask whether the hosts would accept it.
     pub dry_run: bool,
@@ -100,7 +106,7 @@ impl PushOptions {
 pub struct RestoreOptions {
     /// Files or directories within `files.paths`. Empty: all.
     pub files: Vec<PathBuf>,
-    /// Also take a site or a certificate from a VIP's owner.
+    /// Also take a site, a certificate, a port or a passing check from a VIP's owner.
     pub force: bool,
 }
 

@@ -132,6 +132,9 @@ pub struct Sharing {
     pub has_edits: bool,
     /// It has the files of a push whose test has not ended.
     pub is_testing: bool,
+    /// Not only an nginx with a check reads them, so they count for all VIPs.
+    #[serde(default)]
+    pub has_other_service: bool,
 }
 
 /// The number of each shared path's version. The key is equal on all hosts whose versions go back to the same first push.

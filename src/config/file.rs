@@ -106,6 +106,10 @@ fn with_files(text: &str, files: &Files) -> Result<String, toml_edit::TomlError>
     if !files.scope.ignore.is_empty() && table.get("ignore").is_none() {
         table["ignore"] = value(Array::from_iter(files.scope.ignore.iter().map(glob::Pattern::as_str)));
     }
+    if let Some(commands) = &files.commands {
+        table["test"] = value(Array::from_iter(&commands.test));
+        table["reload"] = value(Array::from_iter(&commands.reload));
+    }
     table["trusted"] = value(trusted);
     Ok(document.to_string())
 }

@@ -185,8 +185,8 @@ impl Gathered {
         }
     }
 
-    fn check_room(&self, host: &Host) -> Result<()> {
-        self.targets.iter().try_for_each(|it| host.disk.check(&it.present.path, &it.present.list, &it.list))
+    fn check(&self, host: &Host) -> Result<()> {
+        self.targets.iter().try_for_each(|target| target.check(host))
     }
 }
 
@@ -217,19 +217,18 @@ pub(crate) fn run(host: &Host, newest: &Newest) -> Result<Option<Obstacle>> {
 }
 
 fn install_missed(host: &Host, gathered: Gathered) -> Result<String, Failure> {
-    gathered.check_room(host)?;
+    gathered.check(host)?;
     let changed = gathered.targets.iter().flat_map(Target::changed_files).collect();
     let is_agreed = gathered.missed.iter().all(|it| it.origin.occasion == Occasion::Agreement);
     let has_news = !is_agreed && gathered.targets.iter().any(Target::has_new_tree);
     let mut installation = Installation::new(host, gathered.targets, gathered.contents)?;
-    let (before, mut guard) = (host.service.test().ok(), Guard::default());
+    let (before, mut guard) = (host.service.test_unless_passed().ok(), Guard::default());
     if !installation.changes_disk() && (!has_news || host.service.runs_present_files()) {
         return installation.run(host, false, &guard);
     }
 
-    if let Some(sites) = &before
-        && !gathered.missed.iter().any(|it| it.origin.is_forced)
-    {
+    guard.keeps_health = !gathered.missed.iter().any(|it| it.origin.is_forced);
+    if let Some(sites) = before.as_ref().filter(|_| guard.keeps_health) {
         host.service.ask_sites(&sites.keys().cloned().collect(), &changed);
     }
     if gathered.keeps_edits {
@@ -306,6 +305,13 @@ fn drop_edits(host: &Host, options: &RestoreOptions, report: &Mutex<PushReport>)
         Blame::Removal => {
             format!("{UNCHANGED}: {} {}; {}", host.name, failure.reason, advice_for_owner(host))
         }
+        Blame::Answer => {
+            format!(
+                "the pushed files were taken back here, because {}; {}",
+                failure.reason,
+                advice_for_owner(host)
+            )
+        }
         _ => format!("the pushed files cannot be loaded here: {}", failure.public()),
     })?;
     host.cluster.note(false, &format!("{} restored {changes}: {text}", host.name));
@@ -356,9 +362,9 @@ fn ask_for_heads(host: &Host, own: &Versions) -> Result<Vec<(String, Answer)>> {
 }
 
 fn install_restored(host: &Host, gathered: Gathered, force: bool) -> Result<String, Failure> {
-    gathered.check_room(host)?;
+    gathered.check(host)?;
     let mut installation = Installation::new(host, gathered.targets, gathered.contents)?;
-    let (before, mut guard) = (host.service.test().ok(), Guard::default());
+    let (before, mut guard) = (host.service.test_unless_passed().ok(), Guard::default());
     if !force && host.owns_vip()? {
         guard.protect_all(host, before.as_ref());
     }

@@ -1,4 +1,4 @@
-//! What the rules need of a host: its disk, its nginx, and the other hosts.
+//! What the rules need of a host: its disk, its service, and the other hosts.
 
 use crate::Result;
 use crate::message::{Inspection, Reply, Request};
@@ -69,6 +69,8 @@ pub trait Disk {
     fn sweep(&self, root: &Path, names: &BTreeSet<&str>);
     /// Fails unless the owners of `after` exist, and the path and the store have room for this change.
     fn check(&self, root: &Path, before: &List, after: &List) -> Result<()>;
+    /// Fails if something would go on using one of these files after it was replaced.
+    fn check_replaceable(&self, root: &Path, files: &BTreeSet<PathBuf>) -> Result<()>;
 
     /// The directory of the store.
     fn store(&self) -> &Path;
@@ -86,7 +88,7 @@ pub trait Disk {
 /// The label of each site, such as `shop.example.com:443`, with the end of its certificate in seconds since 1970.
 pub type Sites = BTreeMap<String, Option<i64>>;
 
-/// Why nginx does not accept its files.
+/// Why the service does not accept its files.
 #[derive(Debug, Clone)]
 pub struct Rejection {
     /// It can quote a password.
@@ -95,20 +97,42 @@ pub struct Rejection {
     pub public: String,
     /// It is about a file that is not shared.
     pub may_quote_own_file: bool,
+    /// No edit would help: the test is missing or hangs.
+    pub is_of_setup: bool,
 }
 
-/// nginx. All but [`Service::test`] refer to the configuration that has last passed its test.
+impl Rejection {
+    /// One that quotes no file.
+    pub fn plain(text: String) -> Rejection {
+        Rejection { whole: text.clone(), public: text, may_quote_own_file: false, is_of_setup: false }
+    }
+
+    pub fn of_setup(text: String) -> Rejection {
+        Rejection { is_of_setup: true, ..Rejection::plain(text) }
+    }
+}
+
+/// What reads the files. Only nginx has sites. All but the tests refer to the configuration that has last passed one.
 pub trait Service {
+    /// The subject of a sentence, such as "nginx".
+    fn name(&self) -> &str;
     /// Tests the files on the disk, and returns their sites.
     fn test(&self) -> Result<Sites, Rejection>;
-    /// Returns false if nginx does not run.
+    /// The same, but an earlier test of these files may count.
+    fn test_unless_passed(&self) -> Result<Sites, Rejection>;
+    /// Returns false if the service does not run.
     fn reload(&self) -> Result<bool, Rejection>;
-    /// The sites that nginx has loaded, as far as they are known.
+    /// The sites that it has loaded, as far as they are known.
     fn running_sites(&self) -> Sites;
-    /// Whether nginx is known to have loaded the files that the disk has now.
+    /// Whether it is known to have loaded the files that the disk has now.
     fn runs_present_files(&self) -> bool;
-    /// Waits until the check of nginx has read the files, so that it will not take later ones for loaded.
-    fn await_check(&self);
+    /// Waits after a reload until nothing reads the files, so that they can be changed again.
+    fn await_reading(&self);
+
+    /// Remembers the checks that pass, and the open ports of the VIPs if those count.
+    fn note_health(&self, counts_ports: bool);
+    /// Names one of those that has failed since.
+    fn compare_health(&self) -> Result<()>;
 
     /// Remembers the answers of the sites whose files will change, and of a sample of the others. `only`: their labels.
     fn ask_sites(&self, only: &BTreeSet<String>, changed: &BTreeSet<PathBuf>);

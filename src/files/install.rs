@@ -6,7 +6,7 @@ use crate::present::{Present, current};
 use crate::store::{Change, Copies, Store};
 use crate::tree::{Contents, List, Tree, full};
 use crate::version::{History, Versions};
-use crate::{Result, merge};
+use crate::{Result, merge, words};
 use haclusterd_proto::files::PathChanges;
 use haclusterd_proto::sites::and_more;
 use std::collections::BTreeSet;
@@ -44,6 +44,12 @@ impl Target {
         names.into_iter().map(|name| full(&self.present.path, name))
     }
 
+    /// Fails if the disk cannot take this change.
+    pub(crate) fn check(&self, host: &Host) -> Result<()> {
+        host.disk.check(&self.present.path, &self.present.list, &self.list)?;
+        host.disk.check_replaceable(&self.present.path, &self.changed_files().collect())
+    }
+
     fn changes(&self) -> PathChanges {
         let Present { path, base, list, .. } = &self.present;
         match &self.new {
@@ -60,9 +66,11 @@ pub(crate) fn describe(targets: &[Target]) -> String {
     if texts.is_empty() { "unchanged files".into() } else { texts.join("; ") }
 }
 
-/// The sites that the new files must not take away. They are compared after the test, before any reload.
+/// What the new files must not take away. Sites are compared after the test, before any reload.
 #[derive(Default)]
 pub(crate) struct Guard {
+    /// The checks that pass must pass after the reload, and the open ports of the VIPs must stay open.
+    pub keeps_health: bool,
     /// At most half of these may go, or one.
     pub most_of: Sites,
     /// None of these may go, or get a certificate that ends earlier.
@@ -74,8 +82,9 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Protects all sites of a VIP's owner. `before`: those of its present files.
+    /// Protects all that a VIP's owner serves. `before`: those of its present files.
     pub(crate) fn protect_all(&mut self, host: &Host, before: Option<&Sites>) {
+        self.keeps_health = true;
         self.all_of = host.service.running_sites();
         // Where the files say which certificate a site has, they count. Of two certificates, nginx may show the other one.
         self.all_of.extend(before.cloned().unwrap_or_default());
@@ -152,7 +161,7 @@ pub(crate) struct Failure {
     rejection: Option<Box<Rejection>>,
     /// How it was taken back, as the end of a sentence.
     outcome: String,
-    /// nginx was asked to load the files.
+    /// The service was asked to load the files.
     pub has_reloaded: bool,
 }
 
@@ -165,9 +174,9 @@ impl Failure {
         format!("{}{}", self.reason, self.outcome)
     }
 
-    /// The text with nginx's own words.
+    /// The text with the service's own words.
     pub(crate) fn whole(&self) -> String {
-        format!("{}{}", self.rejection.as_ref().map_or(&self.reason, |it| &it.whole), self.outcome)
+        words::extend(self.rejection.as_ref().map_or(&self.reason, |it| &it.whole), &self.outcome)
     }
 
     pub(crate) fn may_quote_own_file(&self) -> bool {
@@ -196,7 +205,7 @@ pub(crate) struct Installation {
     records: History,
     before: Versions,
     after: Versions,
-    /// `None`: nginx was not reloaded. Otherwise, whether it ran the disk's files before.
+    /// `None`: the service was not reloaded. Otherwise, whether it ran the disk's files before.
     ran_edits: Option<bool>,
     /// Those of the new files. `None`: these were not tested.
     pub sites: Option<Sites>,
@@ -239,7 +248,7 @@ impl Installation {
         self.changes.iter().any(|it| it.before.list != it.after.list)
     }
 
-    /// Returns what was done. `loads`: nginx must test and load the files.
+    /// Returns what was done. `loads`: the service must test and load the files.
     pub(crate) fn run(&mut self, host: &Host, loads: bool, guard: &Guard) -> Result<String, Failure> {
         let (mut store, mut copies) = (Store::open(host.disk)?, Copies::default());
         let result = self.steps(host, &mut store, &mut copies, loads.then_some(guard));
@@ -250,8 +259,11 @@ impl Installation {
         match result {
             Ok(text) => Ok(text + &way_back),
             Err(failure) => {
-                let outcome =
-                    restored.map_or_else(|why| format!("; NOT RESTORED: {why}"), |()| "; restored".into());
+                let outcome = match restored {
+                    Ok(()) => "; restored".into(),
+                    Err(why) if store.is_changing() => format!("; NOT RESTORED: {why}"),
+                    Err(why) => format!("; restored, but NOT LOADED: {why}"),
+                };
                 Err(Failure {
                     outcome: outcome + &way_back,
                     has_reloaded: self.ran_edits.is_some(),
@@ -273,6 +285,10 @@ impl Installation {
         }
 
         let ran_edits = host.service.runs_present_files();
+        if guard.is_some_and(|it| it.keeps_health) {
+            // A new host has the ports of its package.
+            host.service.note_health(!self.before.is_empty());
+        }
         for tree in &self.trees {
             store.save_tree(tree)?;
         }
@@ -301,10 +317,12 @@ impl Installation {
 
 fn reload(host: &Host) -> Result<String, Failure> {
     if !host.service.reload()? {
-        return Ok("tested; nginx does not run".into());
+        return Ok(format!("tested; {} does not run", host.service.name()));
     }
 
-    Ok(match host.service.compare_sites().map_err(|why| Failure::new(Blame::Answer, why))? {
+    let compared =
+        host.service.compare_sites().and_then(|count| host.service.compare_health().map(|()| count));
+    Ok(match compared.map_err(|why| Failure::new(Blame::Answer, why))? {
         0 => "tested, reloaded".into(),
         1 => "tested, reloaded, 1 site answers as before".into(),
         count => format!("tested, reloaded, {count} sites answer as before"),
@@ -338,7 +356,7 @@ fn settle(host: &Host) -> Result<()> {
     result
 }
 
-/// Restores the files from before the journal's changes, and makes nginx run what it ran before.
+/// Restores the files from before the journal's changes, and makes the service run what it ran before.
 ///
 /// If that is not known, edits make way for a moment, because they may be what has failed. Each step can be repeated after a crash.
 fn take_back(host: &Host, store: &mut Store, copies: &mut Copies) -> Result<()> {
@@ -361,7 +379,7 @@ fn take_back(host: &Host, store: &mut Store, copies: &mut Copies) -> Result<()> 
     store.begin(&changes, copies)?;
     let reloaded = host.service.test().and_then(|_| host.service.reload());
     if !changes.is_empty() {
-        host.service.await_check();
+        host.service.await_reading();
     }
     store.roll_back(copies)?;
     store.commit(Versions::new(), &History::new())?;

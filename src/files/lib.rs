@@ -1,4 +1,4 @@
-//! The rules of `haclusterd files`. The disk, nginx, the other hosts and the time are behind the traits of [`host`], so the same code
+//! The rules of `haclusterd files`. The disk, the service, the other hosts and the time are behind the traits of [`host`], so the same code
 //! runs in the daemon and in the random stories of `tests/stories`.
 //!
 //! A path's *version* is what was last pushed. What a host's disk has beyond its version are that host's *edits*. Only a push says

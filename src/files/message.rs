@@ -151,7 +151,7 @@ pub struct Failed {
 pub enum Blame {
     /// The new files cannot be written or loaded.
     Files,
-    /// A site's answer has got worse.
+    /// A site's answer has got worse, a check fails, or a port has closed.
     Answer,
     /// They would remove too much.
     Removal,

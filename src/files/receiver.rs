@@ -58,7 +58,7 @@ impl Session {
         self.pushed = lists;
     }
 
-    /// Remembers that this host's edits of nginx's files have broken a site.
+    /// Remembers that this host's edits have broken a site or a check.
     pub(crate) fn note_refusal(&self, host: &Host) -> Result<()> {
         let refused = main_path(host.scope.paths.iter())
             .and_then(|path| Some((path.clone(), self.pushed.get(path)?.digest())));
@@ -115,7 +115,10 @@ impl Session {
     fn describe(&mut self, host: &Host) -> Result<Reply> {
         install::recover(host)?;
         let store = Store::open(host.disk)?;
-        self.sites = host.service.test().ok();
+        self.sites = match host.service.test_unless_passed() {
+            Err(rejection) if rejection.is_of_setup => return Err(rejection.public),
+            result => result.ok(),
+        };
 
         let sites = self.sites.as_ref().map(|sites| sites.keys().cloned().collect());
         Ok(Reply::Ready(Ready { versions: store.versions().clone(), history: store.history()?, sites }))
@@ -136,7 +139,7 @@ impl Session {
         for (target, Outline { path, list, .. }) in assessment.targets.iter().zip(&self.offer.trees) {
             let Target { present, list: after, .. } = target;
             if target.has_new_tree() || present.list != *after {
-                host.disk.check(path, &present.list, after)?;
+                target.check(host)?;
             }
             // With a version, the pusher has checked that. A new host of a cluster that has one only loses its package's files.
             let is_first_push = target.new.as_ref().is_some_and(|it| it.records.len() <= 1);
@@ -219,6 +222,10 @@ impl Session {
 
         host.cluster.note(true, &format!("{event}: {}", failure.public()));
         watch::note_failure(host, &self.offer.trees, &failure, has_edits);
+        // The old files may have passed long ago.
+        if failure.blame == Blame::Files && !has_edits && self.sites.is_some() {
+            self.sites = host.service.test().ok();
+        }
         let is_excused = failure.blame != Blame::Removal && (has_edits || self.sites.is_none());
         let quotes_pushed_file = !has_edits && !failure.may_quote_own_file();
         Reply::Failed(Failed {
@@ -263,6 +270,7 @@ impl Session {
             return Ok(guard);
         }
 
+        guard.keeps_health = true;
         // The pusher's files have lost their sites already.
         let sends_sites =
             main_path(host.scope.paths.iter()).is_some_and(|path| self.pushed.contains_key(path));

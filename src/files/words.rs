@@ -27,3 +27,9 @@ pub(crate) fn restore(files: &[impl AsRef<Path>]) -> String {
     }
     command
 }
+
+/// Appends to the first line of a text. The others are the output of a program.
+pub(crate) fn extend(text: &str, more: &str) -> String {
+    let (first, output) = text.split_at(text.find('\n').unwrap_or(text.len()));
+    format!("{first}{more}{output}")
+}

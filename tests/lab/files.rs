@@ -3,6 +3,7 @@
 mod edits;
 mod lasting;
 mod outside;
+mod services;
 
 use crate::administration::until_reported;
 use crate::disk::Disk;
@@ -31,6 +32,10 @@ pub fn prepare(node: &mut Node) {
     write_site(node, "return 200 v1;");
     node.nginx.serve("http { access_log off; include shared/*.site; }", Place::Host);
     node.finds_nginx = true;
+    mount_shared(node);
+}
+
+fn mount_shared(node: &mut Node) {
     let mount = format!("mount --bind {} {PATH} && exec \"$@\"", shared(node).display());
     node.wrapper = ["unshare", "--mount", "sh", "-c", &mount, "sh"].map(str::to_owned).into();
 }

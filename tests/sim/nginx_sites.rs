@@ -205,8 +205,12 @@ enum Files {
 
 /// Gives these files to a host that trusts those hosts.
 fn share_with(site: &mut Site, at: usize, trusted: &[usize], files: Files) {
+    share_for(site, at, trusted, files, false);
+}
+
+fn share_for(site: &mut Site, at: usize, trusted: &[usize], files: Files, has_other_service: bool) {
     let trusted = trusted.iter().filter(|other| **other != at).map(|other| site.world.id(*other)).collect();
-    let clean = Sharing { trusted, ..Sharing::default() };
+    let clean = Sharing { trusted, has_other_service, ..Sharing::default() };
     let (number, sharing) = match files {
         Files::Clean(number) => (Some(number), Sharing { disk: number, ..clean }),
         Files::Edited(number, disk) => (Some(number), Sharing { disk, has_edits: true, ..clean }),
@@ -310,6 +314,47 @@ fn host_with_the_newest_version_gets_the_vip_after_all_hosts_have_booted() {
     (0..2).for_each(|at| site.world.start(at));
     site.run(20 * SECOND);
     assert_eq!(site.owners(), [0, 1]);
+}
+
+fn without_nginx(at: usize, config: &mut Config) {
+    by_number(at, config);
+    config.vips.iter_mut().for_each(|vip| vip.ports.has_nginx = false);
+}
+
+/// L5: with HAProxy, with nginx in a container, and with a second VIP beside an nginx that is stopped.
+#[test]
+fn preferred_host_catches_up_before_it_gets_the_vip_of_any_service() {
+    let cases: [(fn(usize, &mut Config), Listing); 3] = [
+        (without_nginx, Listing::Impossible),
+        (by_number, Listing::Impossible),
+        (without_nginx, Listing::Pending),
+    ];
+    for (adjust, listing) in cases {
+        let mut site = cluster(one_vip(1, 3), adjust);
+        for at in 0..3 {
+            site.world.set_listing(at, listing.clone());
+            share_for(&mut site, at, &[0, 1, 2], Files::Clean(1), true);
+        }
+        site.run(2 * SECOND);
+        site.world.power_off(0);
+        (1..3).for_each(|at| share_for(&mut site, at, &[0, 1, 2], Files::Clean(2), true));
+        site.run(SECOND);
+
+        site.world.start(0);
+        site.stays_served_by(1, 20 * SECOND);
+        assert_eq!(why_at(&site, 2), "it lacks the newest version of the shared files");
+
+        share_for(&mut site, 0, &[1, 2], Files::Clean(2), true);
+        site.until_served_by(0, 2 * SECOND);
+    }
+}
+
+/// L5: a database has nothing to do with nginx's files.
+#[test]
+fn files_of_nginx_do_not_count_for_a_vip_without_its_check() {
+    let mut site = cluster(one_vip(1, 3), without_nginx);
+    share(&mut site, &[Files::Clean(2), Files::Clean(1), Files::Clean(2)]);
+    assert_eq!(order(&site, 3), ["n0", "n1", "n2"]);
 }
 
 /// L4, L6: a renewed certificate changes no digest.

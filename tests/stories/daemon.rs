@@ -1,6 +1,6 @@
-//! The disk, nginx and the network, as one command or conversation of a simulated daemon sees them.
+//! The disk, the service and the network, as one command or conversation of a simulated daemon sees them.
 
-use crate::machine::{Configuration, Node};
+use crate::machine::{CHECKED_SITE, Configuration, Node};
 use crate::world::World;
 use bytes::Bytes;
 use haclusterd_files::Result;
@@ -25,9 +25,10 @@ pub struct Daemon<'a> {
     world: &'a World,
     at: usize,
     has_turn: Cell<bool>,
-    tested: RefCell<Configuration>,
     /// The sites that have worked before the change.
     asked: RefCell<Vec<String>>,
+    /// The check has passed before the change.
+    was_healthy: Cell<bool>,
 }
 
 impl<'a> Daemon<'a> {
@@ -36,8 +37,8 @@ impl<'a> Daemon<'a> {
             world,
             at,
             has_turn: Cell::new(false),
-            tested: RefCell::default(),
             asked: RefCell::default(),
+            was_healthy: Cell::new(false),
         }
     }
 
@@ -61,6 +62,24 @@ impl<'a> Daemon<'a> {
 
     fn step(&self) -> Result<()> {
         if self.world.survives(self.at) { Ok(()) } else { Err(DEAD.into()) }
+    }
+
+    /// A service with commands shows none.
+    fn known_sites(&self, configuration: Option<&Configuration>) -> Configuration {
+        configuration.filter(|_| !self.world.has_commands).cloned().unwrap_or_default()
+    }
+
+    fn loaded_sites(&self) -> Configuration {
+        self.known_sites(self.world.get(self.at).loaded.as_ref())
+    }
+
+    fn passes_check(&self) -> bool {
+        self.world
+            .get(self.at)
+            .loaded
+            .as_ref()
+            .and_then(|it| it.get(CHECKED_SITE))
+            .is_some_and(|site| site.works)
     }
 
     fn tree(&self, root: &Path, keeps: impl Fn(&str) -> bool) -> Tree {
@@ -142,6 +161,10 @@ impl Disk for Daemon<'_> {
         Ok(())
     }
 
+    fn check_replaceable(&self, _: &Path, _: &BTreeSet<PathBuf>) -> Result<()> {
+        Ok(())
+    }
+
     fn store(&self) -> &Path {
         Path::new(STORE)
     }
@@ -182,54 +205,68 @@ fn sites_of(configuration: &Configuration) -> Sites {
 }
 
 impl Service for Daemon<'_> {
+    fn name(&self) -> &str {
+        "the service"
+    }
+
+    fn test_unless_passed(&self) -> Result<Sites, Rejection> {
+        self.test()
+    }
+
     fn test(&self) -> Result<Sites, Rejection> {
         let machine = self.world.get(self.at);
         match machine.files.configuration(&machine.name) {
-            Ok(configuration) => {
-                self.tested.replace(configuration);
-                Ok(sites_of(&self.tested.borrow()))
-            }
+            Ok(configuration) => Ok(sites_of(&self.known_sites(Some(&configuration)))),
             Err(file) => {
                 self.world.failures.borrow_mut().push((self.at, None));
                 let public = format!("nginx refuses {}", file.display());
-                Err(Rejection { whole: format!("{public}: {PASSWORD}"), public, may_quote_own_file: false })
+                Err(Rejection { whole: format!("{public}: {PASSWORD}"), ..Rejection::plain(public) })
             }
         }
     }
 
     fn reload(&self) -> Result<bool, Rejection> {
-        self.step().map_err(|why| Rejection {
-            whole: why.clone(),
-            public: why,
-            may_quote_own_file: false,
-        })?;
+        self.step().map_err(Rejection::plain)?;
         let mut machine = self.world.change(self.at);
         if machine.loaded.is_some() {
             machine.reload();
+            machine.is_load_known = true;
         }
         Ok(machine.loaded.is_some())
     }
 
     fn running_sites(&self) -> Sites {
-        self.world.get(self.at).loaded.as_ref().map(sites_of).unwrap_or_default()
+        sites_of(&self.loaded_sites())
     }
 
     fn runs_present_files(&self) -> bool {
         let machine = self.world.get(self.at);
-        machine.loaded.is_some() && !machine.is_touched
+        machine.loaded.is_some() && !machine.is_touched && (machine.is_load_known || !self.world.has_commands)
     }
 
-    fn await_check(&self) {}
+    fn await_reading(&self) {}
+
+    fn note_health(&self, _: bool) {
+        self.was_healthy.set(self.world.has_commands && self.passes_check());
+    }
+
+    fn compare_health(&self) -> Result<()> {
+        if self.was_healthy.take() && !self.passes_check() {
+            self.world.failures.borrow_mut().push((self.at, self.world.get(self.at).loaded.clone()));
+            return Err("the check now fails".into());
+        }
+        Ok(())
+    }
 
     fn ask_sites(&self, only: &BTreeSet<String>, _: &BTreeSet<PathBuf>) {
-        let loaded = self.world.get(self.at).loaded.clone().unwrap_or_default();
+        let loaded = self.loaded_sites();
         let working = loaded.into_iter().filter(|(label, site)| site.works && only.contains(label));
         self.asked.replace(working.map(|(label, _)| label).collect());
     }
 
     fn compare_sites(&self) -> Result<usize> {
         self.step()?;
-        let (loaded, asked) = (self.world.get(self.at).loaded.clone().unwrap_or_default(), self.asked.take());
+        let (loaded, asked) = (self.loaded_sites(), self.asked.take());
         if let Some(label) = asked.iter().find(|label| loaded.get(*label).is_some_and(|site| !site.works)) {
             self.world.failures.borrow_mut().push((self.at, Some(loaded)));
             return Err(format!("{label} now answers 502, before 200"));
@@ -238,7 +275,7 @@ impl Service for Daemon<'_> {
     }
 
     fn inspect(&self, sites: &BTreeSet<String>) -> Inspection {
-        let loaded = self.world.get(self.at).loaded.clone().unwrap_or_default();
+        let loaded = self.loaded_sites();
         let asked = loaded.into_iter().filter(|(label, _)| sites.contains(label));
         let codes = asked.map(|(label, site)| (label, if site.works { 200 } else { 502 })).collect();
         Inspection { codes, ..Inspection::default() }

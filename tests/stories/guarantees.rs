@@ -2,7 +2,7 @@
 
 use crate::admin;
 use crate::daemon::STORE;
-use crate::machine::{CERTBOT, Configuration, Files, Node, PATHS};
+use crate::machine::{CERTBOT, CHECKED_SITE, Configuration, Files, Node, PATHS};
 use crate::story::is_ok;
 use crate::world::{Command, Fault, Fuse, World};
 use haclusterd_proto::files::{Occasion, PushOptions, PushReport, StepState};
@@ -22,6 +22,7 @@ const PUSHED_PAST_EDITS: &str = "guarantee 6: a push has passed another host's e
 const RENEWED_PAST_EDITS: &str = "guarantee 6: a renewal has passed another host's edits";
 const TAKEN_BACK: &str = "guarantee 7: a push was taken back";
 const SUPERSEDED: &str = "guarantee 7: a push was taken back while a host was lost";
+const CHECK_FAILED: &str = "guarantee 7: a check has stopped a push to a service with commands";
 const INTERRUPTED: &str = "guarantee 7: a daemon has died during a change";
 pub const SITUATIONS: &[&str] = &[
     DIFFERENT_FILES,
@@ -35,6 +36,7 @@ pub const SITUATIONS: &[&str] = &[
     RENEWED_PAST_EDITS,
     TAKEN_BACK,
     SUPERSEDED,
+    CHECK_FAILED,
     INTERRUPTED,
 ];
 
@@ -56,7 +58,7 @@ pub fn ok_means_equal(world: &World, seen: &mut Seen) {
                 names_one,
                 "guarantee 2: h{a} and h{b} have different files, but status says {problems:#?}"
             );
-        } else if one.loaded_digest().zip(other.loaded_digest()).is_some_and(|(one, other)| one != other) {
+        } else if world.known_load(a).zip(world.known_load(b)).is_some_and(|(one, other)| one != other) {
             seen.insert(DIFFERENT_LOADS);
             assert!(
                 problems.iter().any(|(at, _)| world.reaches(a, *at)),
@@ -98,6 +100,7 @@ impl Step<'_> {
             Some((at, Command::Push(options), report)) => {
                 self.idle_renewal_changes_nothing(at, options);
                 self.certificate_keeps_its_renewal(at, options);
+                self.no_check_begins_to_fail(options, report, seen);
                 self.push_is_done(at, options, report, seen);
                 self.printed_command_takes_it_back(at, report, seen);
                 self.edits_stop_no_push(at, options, seen);
@@ -107,6 +110,23 @@ impl Step<'_> {
                 self.restore_is_done(at, report, seen)
             }
             _ => {}
+        }
+    }
+
+    /// Guarantee 7
+    fn no_check_begins_to_fail(&self, options: &PushOptions, report: &PushReport, seen: &mut Seen) {
+        if !self.before.has_commands || options.force || self.struck.is_some() {
+            return;
+        }
+
+        if admin::printed(report).contains("the check now fails") {
+            seen.insert(CHECK_FAILED);
+        }
+        let passes = |world: &World, at| {
+            world.get(at).loaded.as_ref().and_then(|it| it.get(CHECKED_SITE)).is_some_and(|site| site.works)
+        };
+        for at in self.after.all().filter(|at| is_ok(report) && passes(self.before, *at)) {
+            assert!(passes(self.after, at), "guarantee 7: the push has broken the check of h{at}");
         }
     }
 
@@ -319,7 +339,7 @@ impl Step<'_> {
         }
     }
 
-    /// Guarantee 5. A site may go if an earlier push has removed it, or if no disk has it.
+    /// Guarantee 5. A site may go if an earlier push has removed it, or if no disk has it. With commands, only the check protects one.
     fn advice_removes_no_site(&self, seen: &mut Seen) {
         let owner = self.before.owner;
         let (before, after) = (self.before.get(owner), self.after.get(owner));
@@ -334,7 +354,9 @@ impl Step<'_> {
             let file = format!("/{}.conf", label.trim_end_matches(":443"));
             files.compared(&[]).keys().any(|(_, name)| name.ends_with(&file))
         };
-        for (label, _) in before.loaded.iter().flatten().filter(|(_, site)| site.works) {
+        let is_known = |label: &str| !self.before.has_commands || label == CHECKED_SITE;
+        for (label, _) in before.loaded.iter().flatten().filter(|(label, site)| site.works && is_known(label))
+        {
             let is_served = after.loaded.as_ref().is_some_and(|sites| sites.contains_key(label));
             let is_nowhere =
                 self.before.reached(owner).iter().all(|at| !has(&self.before.get(*at).files, label));

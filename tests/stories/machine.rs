@@ -11,6 +11,8 @@ pub const NGINX: &str = "/etc/nginx";
 pub const CERTBOT: &str = "/etc/letsencrypt";
 pub const PAGES: &str = "/srv/www";
 pub const PATHS: [&str; 3] = [NGINX, CERTBOT, PAGES];
+/// A service with commands has a check that asks this site. The daemon knows nothing of its other ones.
+pub const CHECKED_SITE: &str = "shop:443";
 
 /// A file with its text, or a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,6 +135,8 @@ pub struct Machine {
     pub loaded: Option<Configuration>,
     /// A file was written since nginx has loaded them.
     pub is_touched: bool,
+    /// The last reload was that of its present daemon.
+    pub is_load_known: bool,
     /// Its daemon runs.
     pub is_running: bool,
     /// Hosts only reach those on the same side.
@@ -162,6 +166,7 @@ impl Machine {
             memory,
             loaded,
             is_touched: false,
+            is_load_known: false,
             is_running: true,
             side: 0,
             is_reserved: false,
@@ -173,6 +178,7 @@ impl Machine {
     /// nginx keeps what it has if the files fail their test.
     pub fn reload(&mut self) {
         if let Ok(configuration) = self.files.configuration(&self.name) {
+            self.is_load_known &= !self.is_touched;
             (self.loaded, self.is_touched) = (Some(configuration), false);
         }
     }

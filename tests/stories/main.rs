@@ -1,6 +1,7 @@
 //! Tells random stories about hosts that share files, and checks guarantees 2 to 7 of protocol.md, "Shared files", after each step.
 //!
-//! The real rules run on simulated disks, nginx and networks. `STORIES` sets the number of seeds, `STORY_FIRST` the first one, and
+//! The real rules run on simulated disks and networks. The service is nginx, or in every third story one with commands.
+//! `STORIES` sets the number of seeds, `STORY_FIRST` the first one, and
 //! `STORY_SEED` tells only that story.
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 

@@ -35,7 +35,7 @@ impl Story {
             paths: PATHS.map(Into::into).into(),
             ignore: Vec::from_iter(rng.bool().then(|| "bans".parse().unwrap())),
         });
-        let world = World::new(scopes.collect());
+        let world = World::new(scopes.collect(), seed % 3 == 2);
         Story {
             rng,
             world,

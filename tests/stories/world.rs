@@ -38,6 +38,8 @@ pub enum Command {
 #[derive(Debug, Clone)]
 pub struct World {
     machines: Vec<RefCell<Machine>>,
+    /// The keys `test` and `reload` drive the service. It reads the same files as nginx.
+    pub has_commands: bool,
     pub owner: usize,
     pub now_ms: u64,
     pub fuse: Cell<Option<Fuse>>,
@@ -49,14 +51,14 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(scopes: Vec<Scope>) -> World {
+    pub fn new(scopes: Vec<Scope>, has_commands: bool) -> World {
         let machines = scopes
             .into_iter()
             .enumerate()
             .map(|(at, scope)| Machine::new(format!("h{at}"), scope).into())
             .collect();
         let (fuse, struck, failures, copies) = Default::default();
-        World { machines, owner: 0, now_ms: 0, fuse, struck, failures, copies }
+        World { machines, has_commands, owner: 0, now_ms: 0, fuse, struck, failures, copies }
     }
 
     pub fn all(&self) -> std::ops::Range<usize> {
@@ -114,7 +116,7 @@ impl World {
         let mut answers = Vec::new();
         for other in self.all().filter(|other| *other != at) {
             let mut heads = self.get(other).memory.heads(&ids);
-            heads.loaded = self.get(other).loaded_digest();
+            heads.loaded = self.known_load(other);
             answers.push((
                 format!("h{other}"),
                 if self.reaches(at, other) { Answer::Heads(heads) } else { Answer::None },
@@ -123,11 +125,16 @@ impl World {
         self.watch(at, &answers)
     }
 
+    /// The digest of what the service has loaded, if the daemon can read that.
+    pub fn known_load(&self, at: usize) -> Option<u64> {
+        self.get(at).loaded_digest().filter(|_| !self.has_commands)
+    }
+
     fn watch(&self, at: usize, answers: &[(String, Answer)]) -> Vec<Problem> {
         if !self.get(at).is_running {
             return Vec::new();
         }
-        let loaded = self.get(at).loaded_digest();
+        let loaded = self.known_load(at);
         self.change(at).memory.loaded = loaded;
         Daemon::new(self, at)
             .with_host(|host| watch::round(host, answers, News { files: true, is_cleared: false }))
@@ -142,6 +149,7 @@ impl World {
         {
             let mut machine = self.change(at);
             (machine.is_running, machine.is_reserved, machine.memory) = (true, false, Memory::default());
+            machine.is_load_known = false;
         }
         if boots {
             let daemon = Daemon::new(self, at);

@@ -3,7 +3,7 @@
 use super::section::Section;
 use super::{key, values};
 use crate::config::error::{Fault, Problems};
-use crate::config::files::{Files, Trusted};
+use crate::config::files::{Commands, Files, Trusted};
 use glob::Pattern;
 use haclusterd_files::scope::Scope;
 use haclusterd_proto::files::MAX_PATHS;
@@ -27,8 +27,14 @@ pub(in crate::config) fn read(file: &mut Section<'_>, problems: &mut Problems<'_
 
     let ignore = section.read(problems, key::files::IGNORE).unwrap_or_default();
     let trusted = section.require(problems, key::files::TRUSTED);
+    let mut commands = None;
+    if section.has(key::files::TEST) || section.has(key::files::RELOAD) {
+        let test = section.require(problems, key::files::TEST);
+        let reload = section.require(problems, key::files::RELOAD);
+        commands = test.zip(reload).map(|(test, reload)| Commands { test, reload });
+    }
     section.report_unknown_keys(problems);
-    Some(Files { scope: Scope { paths, ignore }, trusted: trusted? })
+    Some(Files { scope: Scope { paths, ignore }, trusted: trusted?, commands })
 }
 
 /// Parses a directory. Hosts compare it as a text, so `/etc/nginx/` becomes `/etc/nginx`.
@@ -92,6 +98,8 @@ mod tests {
             ("trusted = []\npaths = ['/']", "h.toml:6: files.paths: expected a directory below /"),
             ("trusted = []\npaths = ['/etc/../root']", "h.toml:6: files.paths: expected a directory below /"),
             ("trusted = []\npaths = ['/a/b', '/a']", "h.toml:6: files.paths: /a/b and /a overlap"),
+            ("trusted = []\ntest = ['true']", "files.reload: missing"),
+            ("trusted = []\ntest = []\nreload = ['true']", "h.toml:6: files.test: not a valid command"),
             ("trusted = []\nignore = ['conf.d/a']", "h.toml:6: files.ignore: expected an absolute path"),
             ("trusted = []\nignore = ['/a/[b']", "h.toml:6: files.ignore: \"/a/[b\": invalid range pattern"),
         ] {

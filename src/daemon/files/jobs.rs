@@ -1,7 +1,7 @@
 //! The rules block, so each command, conversation and round has a thread of its own.
 
 use super::SharedFiles;
-use super::nginx::Nginx;
+use super::service::Services;
 use super::worker::Worker;
 use crate::io::files::disk::HostDisk;
 use haclusterd_files::host::Host;
@@ -20,7 +20,8 @@ impl SharedFiles {
             // It gives the job's memory back, so it is dropped last.
             let disk = HostDisk::new(&worker.files.node.state_dir);
             let (scope, worker) = (worker.files.files().map(|it| it.scope).unwrap_or_default(), worker);
-            let (service, SharedFiles { node, memory, .. }) = (Nginx::new(&worker, &scope), &*worker.files);
+            let service = Services::new(&worker, &scope, worker.files.readers());
+            let SharedFiles { node, memory, .. } = &*worker.files;
             job(
                 &Host {
                     name: &node.name,

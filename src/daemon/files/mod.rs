@@ -1,6 +1,7 @@
 //! `haclusterd files`: connects the rules of the crate `haclusterd-files` with this daemon.
 //!
-//! * `jobs`: runs the rules on threads. `worker` gives them the other hosts, and `nginx` this host's nginx.
+//! * `jobs`: runs the rules on threads. `worker` gives them the other hosts, and `service` what reads the files: `nginx` and other
+//!   `programs`.
 //! * `rounds`: compares the hosts every few seconds.
 //! * `conversations`: checks the key at the other end, and answers.
 //!
@@ -9,7 +10,9 @@
 mod conversations;
 mod jobs;
 mod nginx;
+mod programs;
 mod rounds;
+mod service;
 mod worker;
 
 use super::core::queues::ToCore;
@@ -17,13 +20,17 @@ use super::handles::Handles;
 use super::report::reports::Reports;
 use super::report::status::Status;
 use crate::config::Config;
-use crate::config::files::Files;
+use crate::config::files::{Checked, Commands, Files, Program, Readers, UNKNOWN_SERVICE};
 use crate::engine::Input;
+use crate::io::checks::baseline::Baseline;
 use crate::io::checks::nginx::Reloader;
 use crate::io::cluster::identity::random;
+use crate::io::files::mounts;
 use crate::io::files::places::{self, Places};
+use crate::io::files::read::Stamp;
 use crate::io::locked;
 use haclusterd_files::host::{Host, Sites};
+use haclusterd_files::scope::Scope;
 use haclusterd_files::watch::Memory;
 use haclusterd_files::{catch_up, diff, push, reader};
 use haclusterd_proto::document::Member;
@@ -50,6 +57,8 @@ pub(super) struct SharedFiles {
     memory: Mutex<Memory>,
     /// When this daemon has last reloaded nginx, and with which sites.
     reloaded: Mutex<Option<(SystemTime, Sites)>>,
+    /// The files with which it has last reloaded another service.
+    loaded_by_other: Mutex<Option<Stamp>>,
     /// Wakes the task of the rounds.
     news: Notify,
     /// The operator has run `clear-failures` since the last round.
@@ -60,7 +69,9 @@ pub(super) struct SharedFiles {
 
 struct Settings {
     files: Option<Files>,
+    checked: Checked,
     nginx: Reloader,
+    baseline: Baseline,
     lease: Duration,
     /// Why this node could not share files, whatever its configuration says about them.
     obstacle: Option<&'static str>,
@@ -79,7 +90,9 @@ impl Settings {
         };
         Settings {
             files: config.files.clone(),
+            checked: Checked::new(&config.checks),
             nginx: Reloader::new(config),
+            baseline: Baseline::new(config),
             lease: config.cluster.timers.lease,
             obstacle,
         }
@@ -101,6 +114,7 @@ impl SharedFiles {
             turn: Arc::default(),
             memory: Mutex::default(),
             reloaded: Mutex::default(),
+            loaded_by_other: Mutex::default(),
             news: Notify::new(),
             is_cleared: AtomicBool::new(false),
             pushes: Mutex::default(),
@@ -139,9 +153,12 @@ impl SharedFiles {
 
     pub(super) async fn answer(self: &Arc<Self>, request: FilesRequest) -> Result<FilesResponse, String> {
         match request {
-            FilesRequest::Keys(names) => self.keys(&names).await.map(FilesResponse::Keys),
+            FilesRequest::Keys(names) => self.keys(&names).map(FilesResponse::Keys),
             FilesRequest::Scope(names) => Ok(FilesResponse::Scope(self.scope_of_others(&names).await)),
-            FilesRequest::Reads => Ok(FilesResponse::Reads(self.reads().await)),
+            FilesRequest::Reads { paths, commands } => {
+                let commands = commands.map(|(test, reload)| Commands { test, reload });
+                self.reads(Scope { paths, ignore: Vec::new() }, commands).await.map(FilesResponse::Reads)
+            }
             FilesRequest::Push(options) => self.start(move |host, report| push::run(host, &options, report)),
             FilesRequest::Restore(mut options) => self.start(move |host, report| {
                 options.files.extend(Places::new(host.scope).targets_of_links(&options.files));
@@ -167,9 +184,8 @@ impl SharedFiles {
         }
     }
 
-    async fn keys(&self, names: &[String]) -> Result<Vec<(String, String)>, String> {
+    fn keys(&self, names: &[String]) -> Result<Vec<(String, String)>, String> {
         self.check_possible()?;
-        self.nginx().find().await?;
 
         let mut keys = vec![(self.node.name.clone(), self.node.identity.public_key().fingerprint())];
         for name in names.iter().filter(|name| **name != self.node.name) {
@@ -183,15 +199,37 @@ impl SharedFiles {
     }
 
     /// See [`FilesRequest::Reads`].
-    async fn reads(&self) -> Vec<PathBuf> {
-        let Ok(tested) = self.nginx().test().await else { return Vec::new() };
-        let outline = &tested.info.outline;
-        outline
-            .compared_files()
-            .into_iter()
-            .map(|(file, _)| file)
-            .chain(outline.certificates.clone())
-            .collect()
+    async fn reads(
+        self: &Arc<Self>,
+        scope: Scope,
+        commands: Option<Commands>,
+    ) -> Result<Vec<PathBuf>, String> {
+        let readers = Readers::new(&scope.paths, commands, locked(&self.settings).checked);
+        let mut files = Vec::new();
+        if readers.has_nginx {
+            self.nginx().find().await?;
+            if let Ok(tested) = self.nginx().test().await {
+                files.extend(tested.info.outline.compared_files().into_iter().map(|(file, _)| file));
+                files.extend_from_slice(&tested.info.outline.certificates);
+            }
+        }
+
+        match readers.other {
+            None if readers.has_nginx => {}
+            None => return Err(UNKNOWN_SERVICE.into()),
+            Some(Program::Haproxy) => {
+                let found = self.work(move |_, _| programs::find_haproxy(&scope)).await??;
+                files.extend(found.into_iter().flat_map(|haproxy| haproxy.files));
+            }
+            Some(Program::Commands(commands)) => {
+                let check = move || {
+                    programs::check_commands(&commands)?;
+                    scope.paths.iter().try_for_each(|root| mounts::check(root, |_| true))
+                };
+                self.work(move |_, _| check()).await??;
+            }
+        }
+        Ok(files)
     }
 
     /// Begins a command that goes on even if its caller ends.
@@ -225,6 +263,15 @@ impl SharedFiles {
         locked(&self.settings).nginx.clone()
     }
 
+    fn baseline(&self) -> Baseline {
+        locked(&self.settings).baseline.clone()
+    }
+
+    fn readers(&self) -> Readers {
+        let Ok(files) = self.files() else { return Readers::default() };
+        Readers::new(&files.scope.paths, files.commands, locked(&self.settings).checked)
+    }
+
     fn member(&self, name: &str) -> Result<Member, String> {
         let member = self.node.document.newest().document.named(name).cloned();
         member.ok_or_else(|| format!("there is no member {name}; see `haclusterd members`"))
@@ -244,6 +291,7 @@ impl SharedFiles {
 
     /// Tells the engine about this host's versions and disk.
     fn publish(&self) {
+        let has_other_service = self.readers().other.is_some() || !locked(&self.settings).checked.nginx;
         let (files, memory) = (self.files().ok(), locked(&self.memory));
         let numbers = memory.versions().values().map(|it| (it.origin, it.number)).collect();
         let sharing = files.map(|files| Sharing {
@@ -256,6 +304,7 @@ impl SharedFiles {
             disk: memory.disk(),
             has_edits: memory.has_edits(),
             is_testing: memory.is_testing,
+            has_other_service,
         });
         self.node.core.send(ToCore::Input(Input::Sharing(sharing)));
         self.node.core.send(ToCore::Input(Input::Files(numbers)));

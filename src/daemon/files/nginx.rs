@@ -1,12 +1,12 @@
-//! This host's nginx, as the rules see it.
+//! This host's nginx. [`Service`](haclusterd_files::host::Service) describes the methods.
 
 use super::worker::Worker;
-use crate::io::checks::nginx::{self, Tested, Visits};
+use crate::io::checks::nginx::{self, Reading, Visits};
 use crate::io::files::places::{Place, Places};
 use crate::io::files::read::Stamp;
 use crate::io::locked;
 use crate::io::sys::local;
-use haclusterd_files::host::{Rejection, Service, Sites};
+use haclusterd_files::host::{Rejection, Sites};
 use haclusterd_files::message::Inspection;
 use haclusterd_files::scope::Scope;
 use haclusterd_files::tree::Digest;
@@ -16,13 +16,13 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub(super) struct Nginx<'a> {
     worker: &'a Worker,
     scope: &'a Scope,
     /// The configuration that has last passed its test.
-    tested: RefCell<Option<Arc<Tested>>>,
+    tested: RefCell<Option<Arc<Reading>>>,
     has_failed: Cell<bool>,
     /// Where the files of the first test listen. Those are the files from before the change.
     first_sockets: OnceCell<BTreeSet<SocketAddr>>,
@@ -35,7 +35,7 @@ impl<'a> Nginx<'a> {
         Nginx { worker, scope, tested, has_failed, first_sockets, visits }
     }
 
-    fn tested(&self) -> Option<Arc<Tested>> {
+    fn tested(&self) -> Option<Arc<Reading>> {
         self.tested.borrow().clone()
     }
 
@@ -81,14 +81,23 @@ impl<'a> Nginx<'a> {
             public: public.replace("`nginx -t` on that host", "haclusterd's log on that host"),
             may_quote_own_file: !file.is_none_or(|it| is_shared(&it)),
             whole: error,
+            is_of_setup: false,
         }
     }
-}
 
-impl Service for Nginx<'_> {
-    fn test(&self) -> Result<Sites, Rejection> {
+    pub(super) fn test(&self) -> Result<Sites, Rejection> {
         let reloader = self.worker.files.nginx();
-        let result = self.worker.wait(async move { reloader.test().await });
+        self.judge(self.worker.wait(async move { reloader.test().await }))
+    }
+
+    /// `None`: a shared file has changed since the last test, or that has failed.
+    pub(super) fn recall_test(&self) -> Option<Sites> {
+        let reloader = self.worker.files.nginx();
+        let last = self.worker.wait(async move { reloader.recall_test().await })?;
+        (Stamp::of(self.scope).changed_at < last.began).then(|| self.judge(Ok(last)).ok())?
+    }
+
+    fn judge(&self, result: Result<Reading, String>) -> Result<Sites, Rejection> {
         let sockets = result.iter().flat_map(|it| &it.info.outline.sites).map(|site| site.address).collect();
         let result = self.check_addresses(&sockets).and(result);
 
@@ -99,7 +108,7 @@ impl Service for Nginx<'_> {
         Ok(sites)
     }
 
-    fn reload(&self) -> Result<bool, Rejection> {
+    pub(super) fn reload(&self) -> Result<bool, Rejection> {
         let tested = self.tested().ok_or_else(|| self.reject("the files were not tested".into()))?;
         let reloader = self.worker.files.nginx();
         let sites = nginx::sites_of(&tested.info);
@@ -111,7 +120,7 @@ impl Service for Nginx<'_> {
         Ok(runs)
     }
 
-    fn running_sites(&self) -> Sites {
+    pub(super) fn running_sites(&self) -> Sites {
         let (reports, mut running) = (&self.worker.files.reports, Sites::new());
         let mut add = |(socket, name, tls): (SocketAddr, &str, Tls)| {
             running.insert(sites::label(name, socket.port()), tls.ends());
@@ -139,7 +148,7 @@ impl Service for Nginx<'_> {
         running
     }
 
-    fn runs_present_files(&self) -> bool {
+    pub(super) fn runs_present_files(&self) -> bool {
         let Some(loaded_at) = self.loaded_at().filter(|_| !self.has_failed.get()) else { return false };
         // A new daemon has not seen the workers from before a crash.
         let reports = &self.worker.files.reports;
@@ -150,15 +159,16 @@ impl Service for Nginx<'_> {
         }
 
         let is_older =
-            |tested: Arc<Tested>| nginx::last_change(&tested.info.outline).is_some_and(|at| at < loaded_at);
+            |tested: Arc<Reading>| nginx::last_change(&tested.info.outline).is_some_and(|at| at < loaded_at);
         self.tested().is_none_or(is_older) && Stamp::of(self.scope).changed_at < loaded_at
     }
 
-    fn await_check(&self) {
-        std::thread::sleep(self.tested().map(|tested| tested.reading_time()).unwrap_or_default());
+    /// How long the check of nginx may need to read the files after a reload. It would take later ones for loaded.
+    pub(super) fn reading_time(&self) -> Duration {
+        self.tested().map(|tested| Duration::from_secs(1) + tested.took).unwrap_or_default()
     }
 
-    fn ask_sites(&self, only: &BTreeSet<String>, changed: &BTreeSet<PathBuf>) {
+    pub(super) fn ask_sites(&self, only: &BTreeSet<String>, changed: &BTreeSet<PathBuf>) {
         let Some(tested) = self.tested() else { return };
         let (outline, places) = (&tested.info.outline, Places::new(self.scope));
         let changes = |file: &&PathBuf| {
@@ -172,12 +182,12 @@ impl Service for Nginx<'_> {
         self.visits.set(Some(visits));
     }
 
-    fn compare_sites(&self) -> Result<usize, String> {
+    pub(super) fn compare_sites(&self) -> Result<usize, String> {
         let Some((visits, tested)) = self.visits.take().zip(self.tested()) else { return Ok(0) };
         self.worker.wait(async move { visits.after(&tested.info).await })
     }
 
-    fn inspect(&self, sites: &BTreeSet<String>) -> Inspection {
+    pub(super) fn inspect(&self, sites: &BTreeSet<String>) -> Inspection {
         let Some(tested) = self.tested() else { return Inspection::default() };
         let (outline, places) = (tested.info.outline.clone(), Places::new(self.scope));
         let sites = sites.clone();

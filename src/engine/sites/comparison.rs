@@ -35,10 +35,20 @@ impl Host {
         self.report.as_ref().is_some_and(|report| report.surveyed_by.is_some() && report.survey.is_none())
     }
 
+    /// See [`Sharing::has_other_service`](haclusterd_proto::sites::Sharing::has_other_service).
+    pub(super) fn has_other_service(&self) -> bool {
+        self.report.as_ref().and_then(|report| report.sharing.as_ref()).is_some_and(|it| it.has_other_service)
+    }
+
     /// False once it is known not to have loaded the site.
     pub(super) fn may_have(&self, socket: SocketAddr, name: &str) -> bool {
         self.sites().is_none_or(|sites| find(sites, socket, name).is_some())
     }
+}
+
+/// L5: whether shared files also count for the VIPs whose sites are not compared.
+pub(super) fn ranks_all_vips(hosts: &[Host], knows_sharing: bool) -> bool {
+    knows_sharing && hosts.iter().any(Host::has_other_service)
 }
 
 /// The latest time at which any host has seen a certificate expire.
@@ -64,6 +74,8 @@ pub(super) struct Scope {
     pub ips: BTreeSet<IpAddr>,
     /// The listeners already show whether these are open (T3).
     pub ports: BTreeSet<u16>,
+    /// A check of nginx counts for the VIP.
+    pub has_nginx: bool,
     /// Other ports do not belong to the VIP.
     pub are_ports_written: bool,
     /// See [`VipConfig::only`](crate::VipConfig::only).
@@ -103,27 +115,33 @@ pub(crate) struct Comparison {
     /// Each host that is behind another, with that one.
     behind: BTreeMap<(NodeId, NodeId), Relation>,
     freshness: BTreeMap<NodeId, Freshness>,
+    /// False: only the shared files count.
+    pub has_sites: bool,
 }
 
 impl Comparison {
-    /// `None`: a host cannot list its sites, so nothing could be compared fairly.
+    /// Sites only count if all hosts can list theirs, because nothing could be compared fairly otherwise. `None`: nothing counts.
     pub(super) fn new(scope: &Scope, all: &[Host]) -> Option<Comparison> {
         let hosts: Vec<&Host> =
             all.iter().filter(|host| scope.only.is_empty() || scope.only.contains(&host.name)).collect();
-        if hosts.iter().any(|host| host.cannot_list()) {
+        let has_sites = scope.has_nginx && !hosts.iter().any(|host| host.cannot_list());
+        if !has_sites && !ranks_all_vips(all, scope.knows_sharing) {
             return None;
         }
 
-        let mut comparison = Comparison::default();
+        let mut comparison = Comparison { has_sites, ..Comparison::default() };
         let peers = Peers { all, candidates: &hosts, knows_sharing: scope.knows_sharing };
         let (needs, expired_until) = (needs(scope, &hosts), expired_until(hosts.iter().copied()));
         for host in &hosts {
             for other in hosts.iter().filter(|other| peers.is_behind(host, other)) {
                 comparison.behind.insert((host.node, other.node), peers.relation(host, other));
             }
-            comparison.freshness.insert(host.node, peers.freshness(host, scope.owner));
+            // With sites, the owner waits for the host's survey instead.
+            let is_unheard = !has_sites && host.report.is_none() && Some(host.node) != scope.owner;
+            let freshness = if is_unheard { Freshness::Outdated } else { peers.freshness(host, scope.owner) };
+            comparison.freshness.insert(host.node, freshness);
 
-            let Some(sites) = host.sites() else { continue };
+            let Some(sites) = host.sites().filter(|_| has_sites) else { continue };
             let (mut lacks, mut missing) = (BTreeMap::new(), Sites::new());
             for &(socket, name, of_owner) in &needs {
                 let covers = |other: &&Host| {

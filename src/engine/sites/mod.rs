@@ -69,7 +69,7 @@ impl Sites {
         Sites { own: Arc::new(SiteReport { surveyed_by: None, ..stored.clone() }), ..Sites::default() }
     }
 
-    /// How the hosts compare for the VIP. `None`: sites do not count for it.
+    /// How the hosts compare for the VIP. `None`: neither sites nor shared files count for it.
     pub(crate) fn of(&self, vip: VipId) -> Option<&Comparison> {
         self.by_vip.get(&vip).map(Arc::as_ref)
     }

@@ -29,8 +29,12 @@ impl Engine {
         let (view, me) = (self.view(now), self.me());
         sites.of_others.retain(|node, _| !view.election.voters.is_removed(*node));
 
+        let knows_sharing = view.other_members().all(|node| view.of(node).has_level(Level::FILES));
+        let ranks_all = comparison::ranks_all_vips(&sites.hosts(&view), knows_sharing);
         let mut vips = Vec::new();
-        for vip in self.vips.iter().filter(|vip| vip.config().ports.has_nginx && !vip.has_router()) {
+        for vip in
+            self.vips.iter().filter(|vip| (ranks_all || vip.config().ports.has_nginx) && !vip.has_router())
+        {
             if let Some(owner) = vip.held_term().map(|_| me).or(vip.owner_node()) {
                 sites.follow_owner(vip.id(), owner, me);
             }
@@ -43,7 +47,6 @@ impl Engine {
         if hosts != sites.overview.hosts() {
             sites.review_inheritance(&hosts, &ids, me);
         }
-        let knows_sharing = view.other_members().all(|node| view.of(node).has_level(Level::FILES));
         let has_new_level = std::mem::replace(&mut sites.knows_sharing, knows_sharing) != knows_sharing;
         let changed = sites.compare(&vips, sites.hosts(&view));
 
@@ -164,6 +167,7 @@ impl Sites {
         Scope {
             ips: vip.ips.iter().map(as_known).collect(),
             ports: vip.ports.candidates.clone(),
+            has_nginx: vip.ports.has_nginx,
             are_ports_written: vip.ports.are_written,
             only: vip.only.clone(),
             knows_sharing: self.knows_sharing,

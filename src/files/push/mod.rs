@@ -237,7 +237,9 @@ impl Push<'_> {
         }
 
         let mut advice = match failed.blame {
-            Blame::Answer => "; to accept that answer, add --force".into(),
+            Blame::Answer => {
+                "; repair the files, or add --force if all hosts are meant to behave that way".into()
+            }
             Blame::Removal => format!("; {}", plan::advice_on_removal(self.options)),
             Blame::Files | Blame::Host if self.options.undo => String::new(),
             Blame::Files | Blame::Host => {

@@ -5,7 +5,7 @@ use crate::host::{Host, Link, Member, Standing, Unreached, locked};
 use crate::message::{Failed, Ready, Reply, Request};
 use crate::receiver::Session;
 use crate::tree::{Digest, List};
-use crate::words::UNCHANGED;
+use crate::words::{self, UNCHANGED};
 use haclusterd_proto::files::{PushReport, Step, StepState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -267,7 +267,7 @@ impl<'a> Parties<'a> {
         self.step(
             at,
             StepState::Failed,
-            &format!("{}{consequence}", failed.whole.as_ref().unwrap_or(&failed.text)),
+            &words::extend(failed.whole.as_ref().unwrap_or(&failed.text), consequence),
         );
     }
 

@@ -3,13 +3,17 @@
 //! * `nginx`: watches the master process, the answers and the log disk of an nginx. `conf` reads its configuration.
 //! * `http`, `tcp`, `udp`, `script`, `process`, `file`, `interface`, `gateway`, `bgp`: the other kinds of checks.
 //! * `servers`: whether a failed script means that a known server is gone. `web_proxies`: which ports belong to a proxy.
+//! * `haproxy`, `generation`, `baseline`: reload a server after a push of shared files, and find out whether that has worked.
 //! * `published`: which ports lead to containers.
 //! * `worker`: a thread for calls that can hang. `tls`, `links`: certificates and network interfaces.
 
+pub(crate) mod baseline;
 mod bgp;
 mod bind;
 mod file;
 mod gateway;
+pub(crate) mod generation;
+pub(crate) mod haproxy;
 mod http;
 mod interface;
 mod links;
@@ -68,7 +72,7 @@ struct Started {
 #[derive(Debug, Default)]
 struct Shared {
     nginx: Arc<nginx::Shared>,
-    /// The last connection of an `http` check was refused.
+    /// The last attempt of an `http`, `tcp` or `udp` check was refused.
     is_refused: Arc<AtomicBool>,
     /// The addresses of all VIPs. A reload changes them without restarting the check.
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
@@ -204,8 +208,12 @@ fn start(check: &Check, vips: &Arc<[IpAddr]>, shared: &Shared, report: &Report) 
         Kind::Http(http) => {
             spawn(&mut tasks, check, http::Checker::new(check, http, shared.is_refused.clone()), report)
         }
-        Kind::Tcp(address) => spawn(&mut tasks, check, tcp::Checker::new(check, address), report),
-        Kind::Udp(udp) => spawn(&mut tasks, check, udp::Checker::new(check, udp), report),
+        Kind::Tcp(address) => {
+            spawn(&mut tasks, check, tcp::Checker::new(check, address, shared.is_refused.clone()), report)
+        }
+        Kind::Udp(udp) => {
+            spawn(&mut tasks, check, udp::Checker::new(check, udp, shared.is_refused.clone()), report)
+        }
         Kind::Script(script) => spawn(&mut tasks, check, script::Checker::new(check, script), report),
         Kind::Process(process) => spawn(&mut tasks, check, process::Checker::new(check, process), report),
         Kind::File(path) => spawn(&mut tasks, check, file::Checker::new(check, path), report),

@@ -5,6 +5,8 @@ use crate::config::{Check, Udp};
 use crate::engine::health::Outcome;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::UdpSocket;
 use tokio::time::{Interval, timeout};
@@ -12,11 +14,12 @@ use tokio::time::{Interval, timeout};
 pub(super) struct Checker {
     udp: Udp,
     timeout: Duration,
+    is_refused: Arc<AtomicBool>,
 }
 
 impl Checker {
-    pub(crate) fn new(check: &Check, udp: Udp) -> Checker {
-        Checker { udp, timeout: check.timeout }
+    pub(crate) fn new(check: &Check, udp: Udp, is_refused: Arc<AtomicBool>) -> Checker {
+        Checker { udp, timeout: check.timeout, is_refused }
     }
 
     /// Returns whether the answer begins as expected.
@@ -37,7 +40,9 @@ impl Checker {
 impl super::Checker for Checker {
     async fn next(&mut self, schedule: &mut Interval) -> Outcome {
         schedule.tick().await;
-        let reason = match timeout(self.timeout, self.exchange()).await {
+        let result = timeout(self.timeout, self.exchange()).await;
+        self.is_refused.store(matches!(result, Ok(Err(_))), Ordering::Relaxed);
+        let reason = match result {
             Ok(Ok(true)) => return Outcome::Pass,
             Err(_) if self.udp.expect.is_none() => return Outcome::Pass,
             Ok(Ok(false)) => "the answer does not begin as expected".into(),
@@ -56,7 +61,7 @@ mod tests {
     async fn answer_is_compared_and_closed_port_is_an_error() {
         let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let udp = Udp { address: server.local_addr().unwrap(), send: vec![1], expect: Some(b"ok".into()) };
-        let checker = Checker { udp, timeout: Duration::ZERO };
+        let checker = Checker { udp, timeout: Duration::ZERO, is_refused: Arc::default() };
         for (answer, passes) in [("okay", true), ("o", false)] {
             let serve = async {
                 let (_, client) = server.recv_from(&mut [0]).await.unwrap();

@@ -5,11 +5,7 @@ use super::published::Published;
 use crate::io::sys::local;
 use crate::io::sys::sockets::Listener;
 use std::collections::BTreeSet;
-use std::fs;
 use std::net::IpAddr;
-
-/// Number of each process's open files that are looked at. Servers open their ports first, and can have very many connections.
-const MAX_FILES: usize = 4096;
 
 /// The proxies that would get the clients of new VIPs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -65,9 +61,8 @@ fn take_open_in(pid: u32, listeners: &mut Vec<Listener>) -> Vec<Listener> {
         return taken;
     }
 
-    for file in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten().take(MAX_FILES) {
-        let inode = processes::socket_inode(&file.path());
-        taken.extend(listeners.extract_if(.., |listener| Some(listener.inode) == inode));
+    for inode in processes::first_sockets(pid) {
+        taken.extend(listeners.extract_if(.., |listener| listener.inode == inode));
     }
     taken
 }

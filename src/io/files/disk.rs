@@ -1,6 +1,6 @@
 //! This host's disk, as the rules see it: the shared paths, and `files/` in the state directory.
 
-use super::{cannot, read, write};
+use super::{cannot, mounts, read, write};
 use crate::io::sys::heap::Loan;
 use bytes::Bytes;
 use haclusterd_files::host::{Disk, Reading};
@@ -93,6 +93,10 @@ impl Disk for HostDisk {
         let stored = before.files().chain(after.files()).map(|(_, size)| size).sum::<u64>();
         write::check_room(root, written)?;
         write::check_room(&self.store, written + stored + write::size_of(before, names))
+    }
+
+    fn check_replaceable(&self, root: &Path, files: &BTreeSet<PathBuf>) -> Result<(), String> {
+        mounts::check(root, |file| files.contains(file))
     }
 
     fn store(&self) -> &Path {

@@ -1,7 +1,8 @@
 //! The disk and the network for `haclusterd files`. Its rules are in the crate `haclusterd-files`.
 //!
 //! * `read`, `write`: the files of a shared path. `disk`: gives those, and the store, to the rules.
-//! * `places`: says whether a file that nginx reads is shared.
+//! * `places`: says whether a file that a service reads is shared. `mounts`: finds those that a container has mounted.
+//! * `commands`: runs the test and the reload of a service.
 //! * `channel`: a conversation between two hosts. `certbot`: makes certbot push its renewals.
 //!
 //! All that touches the disk blocks. Below a path, nothing follows a link: each directory is opened from its parent with `O_NOFOLLOW`.
@@ -10,7 +11,9 @@
 
 pub(crate) mod certbot;
 pub(crate) mod channel;
+pub(crate) mod commands;
 pub(crate) mod disk;
+pub(crate) mod mounts;
 pub(crate) mod places;
 pub(crate) mod read;
 #[cfg(test)]

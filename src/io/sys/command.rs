@@ -11,6 +11,7 @@ use crate::config::secret::{Filter, without_arguments};
 use crate::io::locked;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
+use std::ffi::OsString;
 use std::io::{PipeReader, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
@@ -20,6 +21,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum length of a program's output in bytes. The rest is read and discarded.
 const MAX_OUTPUT: usize = 4096;
+/// See [`Invocation::keeps_last_lines`].
+const LAST_LINES: usize = 8;
 /// Time between SIGTERM and SIGKILL.
 const SIGTERM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Directories in which programs are searched, whatever `PATH` the daemon itself has.
@@ -80,17 +83,21 @@ pub(in crate::io) struct Invocation {
     pub timeout: Duration,
     /// Environment variables besides `PATH`. The daemon's own are only passed on with a keepalived.conf.
     pub environment: Vec<(&'static str, String)>,
+    /// Further variables, which another process has.
+    pub inherited: Vec<(OsString, OsString)>,
     /// Standard input. It must fit into a pipe (64 KiB), because the program may not read it.
     pub input: Vec<u8>,
     /// Read the program's output. If false, it goes to `/dev/null`, so that programs left in the background can go on writing.
     pub read_output: bool,
+    /// The result has the end of the output, where the test of a configuration prints its errors. Only operators may see that.
+    pub keeps_last_lines: bool,
 }
 
 /// How a run ended.
 pub(in crate::io) enum RunResult {
     Exited {
         status: ExitStatus,
-        /// The first line of output that is not empty, without the secrets of the command line.
+        /// The first line of output that is not empty, or the last ones, without the secrets of the command line.
         output: String,
     },
     /// The program still runs. The caller must terminate it, which can block forever.
@@ -233,8 +240,17 @@ pub(crate) fn this_program() -> Command {
 
 impl Invocation {
     pub(crate) fn new(words: &[String], account: Option<Account>, timeout: Duration) -> Invocation {
-        let (environment, input) = Default::default();
-        Invocation { words: words.to_vec(), account, timeout, environment, input, read_output: true }
+        let (words, (environment, inherited, input)) = (words.to_vec(), Default::default());
+        Invocation {
+            words,
+            account,
+            timeout,
+            environment,
+            inherited,
+            input,
+            read_output: true,
+            keeps_last_lines: false,
+        }
     }
 
     /// Returns the command that starts the program, without the pipes for its input and output.
@@ -249,6 +265,7 @@ impl Invocation {
         if rules() == ProgramRules::Strict || std::env::var_os("PATH").is_none() {
             command.env("PATH", PATH);
         }
+        command.envs(self.inherited.iter().map(|(key, value)| (key, value)));
         for name in OWN_VARIABLES {
             command.env_remove(name);
         }
@@ -265,7 +282,9 @@ impl Invocation {
 /// Runs a program until it exits or its timeout ends.
 pub(in crate::io) fn run(invocation: &Invocation) -> RunResult {
     let mut result = run_unfiltered(invocation);
-    if let RunResult::Exited { output, .. } = &mut result {
+    if let RunResult::Exited { output, .. } = &mut result
+        && !invocation.keeps_last_lines
+    {
         *output = without_arguments(output, &invocation.words);
     }
     if let RunResult::Exited { output: text, .. } | RunResult::NotStarted(text) = &mut result {
@@ -296,12 +315,15 @@ fn run_unfiltered(invocation: &Invocation) -> RunResult {
         fds.extend(pipe.as_ref().map(|pipe| PollFd::new(pipe, PollFlags::IN)));
         let _ = poll(&mut fds, Timespec::try_from(left).ok().as_ref());
         let (exited, written) = (fds[0].revents(), fds.get(1).map(PollFd::revents));
-        if written.is_some_and(|events| !events.is_empty()) && !read_output(pipe.as_mut(), &mut output) {
+        let has_written = written.is_some_and(|events| !events.is_empty());
+        if has_written && !read_output(pipe.as_mut(), &mut output, invocation.keeps_last_lines) {
             pipe = None;
         }
-        if !exited.is_empty() {
+        let has_more = has_written && invocation.keeps_last_lines && !left.is_zero();
+        if !exited.is_empty() && !has_more {
+            let output = if invocation.keeps_last_lines { last_lines(&output) } else { first_line(&output) };
             return match child.wait() {
-                Ok(status) => RunResult::Exited { status, output: first_line(&output) },
+                Ok(status) => RunResult::Exited { status, output },
                 Err(error) => RunResult::NotStarted(error.to_string()),
             };
         }
@@ -340,11 +362,15 @@ fn start(
 }
 
 /// Reads a part of the output. Returns false when the pipe is closed.
-fn read_output(pipe: Option<&mut PipeReader>, output: &mut Vec<u8>) -> bool {
+fn read_output(pipe: Option<&mut PipeReader>, output: &mut Vec<u8>, keeps_end: bool) -> bool {
     let mut chunk = [0; 1024];
     match pipe.map(|pipe| pipe.read(&mut chunk)) {
         Some(Ok(length)) if length > 0 => {
-            output.extend(&chunk[..length.min(MAX_OUTPUT - output.len())]);
+            output.extend(&chunk[..length]);
+            if keeps_end {
+                output.drain(..output.len().saturating_sub(MAX_OUTPUT));
+            }
+            output.truncate(MAX_OUTPUT);
             true
         }
         _ => false,
@@ -356,6 +382,14 @@ fn first_line(output: &[u8]) -> String {
     let text = anstream::adapter::strip_str(&String::from_utf8_lossy(output)).to_string();
     let line = without_meter(&text).map(str::trim).find(|line| !line.is_empty());
     line.unwrap_or_default().replace(char::is_control, " ")
+}
+
+/// The same for the last lines.
+fn last_lines(output: &[u8]) -> String {
+    let text = anstream::adapter::strip_str(&String::from_utf8_lossy(output)).to_string();
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+    let lines = Vec::from_iter(lines.map(|line| line.replace(char::is_control, " ")));
+    lines[lines.len().saturating_sub(LAST_LINES)..].join("\n")
 }
 
 /// The lines without curl's progress meter. That has a header, and rows that begin with a carriage return.

@@ -8,6 +8,7 @@ pub(crate) mod heap;
 pub(super) mod http;
 pub(crate) mod ipvs;
 pub(crate) mod local;
+pub(in crate::io) mod mounts;
 pub(crate) mod name_service;
 pub mod neighbor;
 pub mod netlink;

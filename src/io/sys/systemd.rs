@@ -56,6 +56,13 @@ async fn unit_and_jobs() -> Option<(String, String)> {
     Some((unit, systemctl(&["list-jobs", "--plain", "--no-legend", "--full"]).await?))
 }
 
+/// `None`: systemd has not started this process as the main one of a service.
+pub(crate) async fn unit_with_main_process(pid: u32) -> Option<String> {
+    let unit = service_of(&std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?)?;
+    let main = systemctl(&["show", "--property=MainPID", "--value", &unit]).await?;
+    (main.trim().parse() == Ok(pid)).then_some(unit)
+}
+
 /// Makes systemd read changed units, if it runs this host. This blocks.
 pub(crate) fn reload_units() -> Result<(), String> {
     if !std::path::Path::new("/run/systemd/system").exists() {

@@ -1,4 +1,4 @@
-//! `haclusterd files`: changes nginx's files on all hosts.
+//! `haclusterd files`: changes a service's files on all hosts.
 
 mod history;
 mod progress;
@@ -18,10 +18,11 @@ use std::path::{Component, Path, PathBuf};
 
 #[derive(Debug, Subcommand)]
 pub(in crate::cli) enum Command {
-    /// Let other hosts read and replace nginx's files and certificates here.
+    /// Let other hosts read and replace a service's files and certificates here.
     #[command(after_help = "\
 Run this on each host. It writes [files] into the host's configuration file. With
 /etc/letsencrypt, it also makes certbot renew only on the VIP's owner, and push.
+nginx and HAProxy need no option. Any other service needs --path, --test and --reload.
 
 Example: haclusterd files trust lb2 lb3
 
@@ -129,7 +130,7 @@ pub(in crate::cli) struct Push {
     /// Also replace other hosts' edits and forked versions, and keep copies there
     #[arg(long)]
     overwrite: bool,
-    /// Accept that sites answer with new errors, or that most files or sites go
+    /// Accept new errors of sites or checks, closed ports, or that most files or sites go
     #[arg(long)]
     force: bool,
     /// Only show what would change, and whether the hosts would accept it
@@ -144,7 +145,7 @@ pub(in crate::cli) struct Restore {
     /// Files or directories within files.paths [default: all]
     #[arg(value_name = "PATH", value_parser = absolute)]
     files: Vec<PathBuf>,
-    /// Continue even if a VIP's owner loses a site or a certificate
+    /// Continue even if a VIP's owner loses a site, a certificate or a port, or fails a check
     #[arg(long)]
     force: bool,
     #[command(flatten)]

@@ -5,7 +5,7 @@ use crate::cli::output::print;
 use crate::cli::output::prompt::{self, Confirmation};
 use crate::cli::output::table::printable;
 use crate::cli::{Paths, ask, complete, fail};
-use crate::config::files::{CERTBOT_PATH, Files, NGINX_PATH, Trusted};
+use crate::config::files::{CERTBOT_PATH, Checked, Commands, Files, Readers, Trusted, UNKNOWN_SERVICE};
 use crate::config::{self, file};
 use crate::io::files::places::{Place, Places};
 use clap::Args;
@@ -24,11 +24,32 @@ pub(in crate::cli) struct Trust {
     /// Names of the other hosts; this host's own name is skipped
     #[arg(required = true, add = complete::nodes())]
     nodes: Vec<String>,
-    /// Share this directory; repeat it for all that stay shared [default: as before, as on the other hosts, or /etc/nginx and /etc/letsencrypt]
+    /// Share this directory; repeat it for all that stay shared [default: as before, as on the other hosts, /etc/nginx and /etc/letsencrypt, or /etc/haproxy]
     #[arg(long = "path", value_name = "DIR", value_parser = crate::cli::config_parser(config::shared_path))]
     paths: Vec<PathBuf>,
+    /// Test the files with this command, for another service than nginx or HAProxy [default: as before]
+    #[arg(long, value_name = "COMMAND", requires = "reload", value_parser = words)]
+    test: Option<Words>,
+    /// Make that service load them with this command
+    #[arg(long, value_name = "COMMAND", requires = "test", value_parser = words)]
+    reload: Option<Words>,
     #[command(flatten)]
     confirmation: Confirmation,
+}
+
+/// With this name, clap takes it for one value.
+type Words = Vec<String>;
+
+fn words(text: &str) -> Result<Words, String> {
+    let words = shlex::split(text)
+        .filter(|it| !it.is_empty())
+        .ok_or("it is empty, or a quotation mark is not closed")?;
+    match words.iter().find(|word| ["&&", "||", "|", ";", ">", "<"].contains(&word.as_str())) {
+        Some(word) => {
+            Err(format!("no shell runs it, so {word} would be an argument: put the commands into a script"))
+        }
+        None => Ok(words),
+    }
 }
 
 pub(super) fn run(args: &Trust, paths: &Paths) -> Result<(), u8> {
@@ -37,21 +58,31 @@ pub(super) fn run(args: &Trust, paths: &Paths) -> Result<(), u8> {
     new.sort_by(|a, b| a.name.cmp(&b.name));
     new.dedup();
 
-    let before = paths.load().map_err(|error| fail(&error))?.files;
+    let config = paths.load().map_err(|error| fail(&error))?;
+    let (before, checked) = (config.files, Checked::new(&config.checks));
     let of_others = scope_of_others(&args.nodes, &paths.socket)?;
     let known = before.as_ref().map(|files| files.scope.clone()).or(of_others.clone());
     let is_default = known.is_none() && args.paths.is_empty();
-    let mut scope =
-        known.unwrap_or(Scope { paths: vec![NGINX_PATH.into(), CERTBOT_PATH.into()], ignore: Vec::new() });
+    let mut scope = known.unwrap_or(Scope { paths: checked.default_paths(), ignore: Vec::new() });
     if !args.paths.is_empty() {
         scope.paths.clone_from(&args.paths);
     }
-    let outside = read_outside(&scope, is_default, &paths.socket)?;
+
+    let given = args.test.clone().zip(args.reload.clone()).map(|(test, reload)| Commands { test, reload });
+    let commands = given.or(before.as_ref().and_then(|files| files.commands.clone()));
+    if scope.paths.is_empty() {
+        let why =
+            if commands.is_some() { "name the service's directories with --path" } else { UNKNOWN_SERVICE };
+        return Err(fail(&why));
+    }
+    let service = Readers::new(&scope.paths, commands.clone(), checked).name();
+    let reads = reads(&scope, commands.clone(), &paths.socket)?;
+    let outside = read_outside(&scope, service, &reads, is_default)?;
 
     let mut trusted = before.as_ref().map(|files| files.trusted.clone()).unwrap_or_default();
     trusted.retain(|old| new.iter().all(|it| it.name != old.name));
     trusted.extend(new);
-    let files = Files { scope, trusted };
+    let files = Files { scope, trusted, commands };
 
     let hosts = listed(files.trusted.iter().map(|it| format!("{} (key {:.10}…)", it.name, it.key)));
     let shared = listed(files.scope.paths.iter().map(|path| printable(&path.to_string_lossy())));
@@ -96,13 +127,17 @@ fn scope_of_others(names: &[String], socket: &Path) -> Result<Option<Scope>, u8>
     }))
 }
 
-/// A line that names the files which nginx reads, and which no push would send. `is_default`: nobody has chosen the paths.
-fn read_outside(scope: &Scope, is_default: bool, socket: &Path) -> Result<String, u8> {
-    let reads = request(socket, FilesRequest::Reads, |response| match response {
+/// The files that the service reads, as far as they are known. Fails if the daemon could not test and reload it.
+fn reads(scope: &Scope, commands: Option<Commands>, socket: &Path) -> Result<Vec<PathBuf>, u8> {
+    let commands = commands.map(|it| (it.test, it.reload));
+    request(socket, FilesRequest::Reads { paths: scope.paths.clone(), commands }, |response| match response {
         FilesResponse::Reads(files) => Some(files),
         _ => None,
-    })?;
+    })
+}
 
+/// A line that names those of these files which no push would send. `is_default`: nobody has chosen the paths.
+fn read_outside(scope: &Scope, service: &str, reads: &[PathBuf], is_default: bool) -> Result<String, u8> {
     let (places, mut outside) = (Places::new(scope), BTreeSet::new());
     for (at, file) in reads.iter().enumerate() {
         let Place::Outside(file) = places.of(file) else { continue };
@@ -116,8 +151,9 @@ fn read_outside(scope: &Scope, is_default: bool, socket: &Path) -> Result<String
                 }
             };
             let why = format!(
-                "nginx's main file is {}, which a push of {NGINX_PATH} would not send: {remedy}",
-                file.display()
+                "{service}'s main file is {}, which a push of {} would not send: {remedy}",
+                file.display(),
+                scope.paths[0].display()
             );
             return Err(fail(&printable(&why)));
         }
@@ -129,7 +165,7 @@ fn read_outside(scope: &Scope, is_default: bool, socket: &Path) -> Result<String
     }
     let first = Vec::from_iter(outside.iter().take(MAX_NAMED).map(String::as_str)).join(", ");
     let files = and_more(&first, outside.len().saturating_sub(MAX_NAMED) + 1);
-    Ok(format!("nginx also reads these files, which are not shared unless you add a --path: {files}\n"))
+    Ok(format!("{service} also reads these files, which are not shared unless you add a --path: {files}\n"))
 }
 
 /// `of_others`: what the named hosts share, if one trusts this host.
@@ -172,12 +208,14 @@ fn listed(items: impl Iterator<Item = String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::files::NGINX_PATH;
 
     #[test]
     fn question_names_a_dropped_path_and_certbots_hook() {
         let files = |paths: &[&str]| Files {
             scope: Scope { paths: paths.iter().map(Into::into).collect(), ignore: Vec::new() },
             trusted: Vec::new(),
+            commands: None,
         };
         let before = files(&[NGINX_PATH, CERTBOT_PATH, "/srv/www/shop"]);
         assert_eq!(losses(&before, &files(&[NGINX_PATH, CERTBOT_PATH, "/srv/www"])), "");

@@ -37,6 +37,10 @@ pub(in crate::cli) fn problems(config: &Config) -> Vec<String> {
     if let Some((fifo, words)) = config.fifo.as_ref().and_then(|fifo| Some((fifo, fifo.script.as_ref()?))) {
         needs.push(("notify.fifo_script".into(), Need::Program(words, fifo.user.as_deref())));
     }
+    if let Some(commands) = config.files.as_ref().and_then(|files| files.commands.as_ref()) {
+        needs.push(("files.test".into(), Need::Program(&commands.test, None)));
+        needs.push(("files.reload".into(), Need::Program(&commands.reload, None)));
+    }
     let mut seen = BTreeSet::new();
     let needs = needs.iter().filter(|(_, need)| seen.insert(need));
     needs.filter_map(|(what, need)| Some(format!("{what}: {}", problem(need)?))).collect()

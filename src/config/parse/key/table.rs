@@ -828,6 +828,14 @@ keys! {
         /// name a file outside of `paths` that nginx reads.
         /// Values: list of absolute paths and of names, with `*`, `?` and `[…]`.
         IGNORE("ignore", Host): Vec<glob::Pattern> = texts(shared_files::pattern);
+        /// The command that tests the files for [another service](files.md#the-service) than nginx or HAProxy. It runs as root,
+        /// without a shell, and must exit with 0 within 30 s.
+        /// Values: list of a program and its arguments. Default: required with `reload`.
+        TEST("test", Host): Words = command_line, example(r#"["unbound-checkconf"]"#);
+        /// The command that makes that service load the files. It runs like `test`.
+        /// Values: list of a program and its arguments. Default: required with `test`.
+        RELOAD("reload", Host): Words = command_line,
+            example(r#"["systemctl", "reload-or-restart", "unbound"]"#);
         /// The hosts that may read and replace the files in `paths`. That lets them run anything as root on this host.
         /// Values: list of `NAME KEY`, as `haclusterd files key` prints them. Default: required.
         TRUSTED("trusted", Host): Vec<Trusted> = texts(shared_files::trusted), example("[]");

@@ -283,7 +283,7 @@ impl<'a> Fitness<'a> {
 
     /// Whether the VIP's sites count, and those of the node may be about to change.
     pub(super) fn awaits_survey(&self, node: NodeId) -> bool {
-        self.sites().is_some() && !self.view.of(node).has_surveyed()
+        self.sites().is_some_and(|it| it.has_sites) && !self.view.of(node).has_surveyed()
     }
 
     /// Whether a command should wait a moment, because a script may just have reloaded nginx on `next`.

@@ -4,8 +4,9 @@ use super::super::worker::BlockingWorker;
 use super::conf::{self, NginxInfo};
 use super::loads::Sample;
 use super::master::Source;
-use super::running::{self, Finder, Master, Place};
-use super::{READ_TIMEOUT, processes};
+use super::processes::{self, Place};
+use super::readings::{self, Reading as Passed};
+use super::running::{self, Finder, Master};
 use crate::config::Nginx;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -200,9 +201,8 @@ impl Inspector {
 async fn read_configuration(nginx: Nginx, master: Master) -> Result<Configuration, String> {
     let command = nginx.command.or(master.command);
     let command = command.ok_or("nginx runs in a container, or its program or user is not trusted")?;
-    let at = SystemTime::now();
-    let info = match conf::find(&command, READ_TIMEOUT).await {
-        Ok(info) => Box::new(info),
+    let (info, at) = match readings::after_reload(&command).await {
+        Ok(Passed { info, began, .. }) => (Box::new(info), began),
         // Another user may only lack the right to read a key.
         Err(conf::Error::Failed(error))
             if rustix::process::geteuid().is_root() && master.place < Place::Container =>

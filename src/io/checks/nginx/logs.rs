@@ -3,6 +3,7 @@
 //! Everything here can block, forever if the disk hangs, so a `BlockingWorker` runs it.
 
 use super::processes;
+use crate::io::sys::mounts;
 use haclusterd_proto::member::LOG_DISK;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{Mode, OFlags, StatVfs, StatVfsMountFlags, major, minor, statvfs};
@@ -295,23 +296,16 @@ fn mount_point_of(dir: &Path, mounted: &[PathBuf]) -> Option<PathBuf> {
     above.max_by_key(|mount| mount.components().count()).cloned()
 }
 
-/// Returns the mount points in `/proc/self/mountinfo`: the fifth field of each line, with spaces and backslashes as octal codes.
 fn mount_points(mountinfo: &str) -> Vec<PathBuf> {
-    let field = |line: &str| line.split(' ').nth(4).map(unescape);
-    mountinfo.lines().filter_map(field).collect()
+    mounts::parse(mountinfo).map(|mount| mount.point).collect()
 }
 
-/// Whether the file system at this mount point is writable, even if the mount is not. Its own options are the third field
-/// after the dash. Of several mounts at one place, the last one is on top.
+/// Whether the file system at this mount point is writable, even if the mount is not.
 fn is_writable(mountinfo: &str, mount_point: &Path) -> bool {
-    let line = mountinfo.lines().rfind(|line| mount_points(line) == [mount_point]);
-    let options = line.and_then(|line| line.split_once(" - ")?.1.split(' ').nth(2));
-    options.is_some_and(|options| options.split(',').next() == Some("rw"))
-}
-
-fn unescape(text: &str) -> PathBuf {
-    let codes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-    codes.iter().fold(text.to_owned(), |text, (code, character)| text.replace(code, character)).into()
+    mounts::parse(mountinfo)
+        .filter(|mount| mount.point == mount_point)
+        .last()
+        .is_some_and(|it| it.is_writable)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! * `limit`: distinguishes an nginx at its connection limit from one that hangs.
 //! * `logs`: checks the log disk.
 //! * `survey`, `handshakes`: list its sites and certificates, which the nodes compare. `files`: tests edits of its files.
-//! * `reload`, `visits`: load and test the files that another host has pushed.
+//! * `reload`, `visits`: load and test the files that another host has pushed. `readings`: saves runs of `nginx -T`.
 //! * `errors`: keeps what nginx quotes from its files on this host.
 
 mod answers;
@@ -25,8 +25,9 @@ mod loads;
 mod logs;
 pub(super) mod master;
 mod plan;
-pub(super) mod processes;
-mod reload;
+pub(in crate::io) mod processes;
+mod readings;
+pub(super) mod reload;
 mod revive;
 mod running;
 mod survey;
@@ -36,7 +37,8 @@ pub(crate) use errors::{place_of, public, public_output};
 pub(crate) use files::last_change;
 pub(super) use inspector::error_in_files;
 pub(crate) use loads::Load;
-pub(crate) use reload::{Reloader, Tested};
+pub(crate) use readings::Reading;
+pub(crate) use reload::Reloader;
 pub(crate) use survey::{Found, Progress, SiteFacts};
 pub(crate) use visits::{Visits, sites_of, status_codes};
 

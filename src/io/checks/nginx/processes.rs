@@ -1,4 +1,4 @@
-//! Reads nginx's processes, their files and their sockets from `/proc` (proc(5)).
+//! Reads the processes of nginx and other servers, their files and their sockets from `/proc` (proc(5)).
 //!
 //! Everything here can block, so a `BlockingWorker` runs it.
 
@@ -6,11 +6,14 @@ use crate::io::sys::local;
 use crate::io::sys::sockets::Listener;
 use std::fs::{self, File};
 use std::io::Read;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 /// Maximum number of children that are watched, the newest ones. Old workers can be many after reloads.
 const MAX_WORKERS: usize = 256;
+/// Number of a process's open files that are searched for listeners. Servers open their ports first, and can have very many connections.
+const MAX_FILES: usize = 4096;
 /// nginx starts the workers of one configuration within this number of clock ticks, which last 10 ms.
 const GENERATION_TICKS: u64 = 50;
 /// Part of the title of a worker that only finishes its connections.
@@ -30,9 +33,22 @@ pub(in crate::io::checks) enum State {
     Exited,
 }
 
+/// Where a server runs. If several run, the first place counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::io::checks) enum Place {
+    /// On the host, as root or as the daemon's user.
+    Host,
+    /// On the host, as another user.
+    OtherUser,
+    /// In a container that uses the host's network.
+    Container,
+    /// In a container with a network of its own.
+    OwnNetwork,
+}
+
 /// The fields of `/proc/PID/stat` that the check needs.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stat {
+pub(in crate::io::checks) struct Stat {
     pub state: State,
     pub parent: u32,
     /// Clock ticks from the boot to the start of the process.
@@ -40,7 +56,7 @@ pub(super) struct Stat {
 }
 
 /// `None`: there is no such process.
-pub(super) fn stat(pid: u32) -> Option<Stat> {
+pub(in crate::io::checks) fn stat(pid: u32) -> Option<Stat> {
     let mut bytes = [0; 512];
     let length = File::open(format!("/proc/{pid}/stat")).ok()?.read(&mut bytes).ok()?;
     let text = String::from_utf8_lossy(&bytes[..length]);
@@ -75,7 +91,7 @@ pub(super) fn writes(pid: u32) -> Option<u64> {
 }
 
 /// Returns how often the first thread of a process has read. The count of the whole process would include children that have exited.
-pub(super) fn own_reads(pid: u32) -> Option<u64> {
+pub(in crate::io::checks) fn own_reads(pid: u32) -> Option<u64> {
     counter(&format!("/proc/{pid}/task/{pid}/io"), "syscr: ")
 }
 
@@ -84,7 +100,7 @@ fn counter(file: &str, label: &str) -> Option<u64> {
 }
 
 /// Whether a master waits for its next signal. It blocks signals at all other times.
-pub(super) fn is_idle(master: u32) -> bool {
+pub(in crate::io::checks) fn is_idle(master: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{master}/status")).unwrap_or_default();
     let blocked = status.lines().find_map(|line| line.strip_prefix("SigBlk:"));
     blocked.is_some_and(|mask| mask.trim().bytes().all(|digit| digit == b'0'))
@@ -112,13 +128,13 @@ pub(super) fn is_shutting_down(worker: u32) -> bool {
 }
 
 /// Returns the IDs of all processes.
-pub(in crate::io::checks) fn all() -> impl Iterator<Item = u32> {
+pub(in crate::io) fn all() -> impl Iterator<Item = u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// Returns the master's children. After a reload, these include old workers until their last connection ends.
-pub(super) fn children(master: u32) -> Vec<u32> {
+pub(in crate::io::checks) fn children(master: u32) -> Vec<u32> {
     match fs::read_to_string(format!("/proc/{master}/task/{master}/children")) {
         Ok(list) => newest(list.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect()),
         // A kernel without CONFIG_PROC_CHILDREN has no such file.
@@ -159,7 +175,7 @@ pub(super) fn current_workers(children: &[u32]) -> Vec<u32> {
 }
 
 /// Like [`stat`], but `None` unless this child of the master is a worker that still accepts connections.
-pub(super) fn accepting(child: u32) -> Option<Stat> {
+pub(in crate::io::checks) fn accepting(child: u32) -> Option<Stat> {
     let stat = stat(child).filter(|stat| stat.state != State::Exited)?;
     let title = title(child);
     (!OTHER_TITLES.iter().any(|other| title.contains(other))).then_some(stat)
@@ -191,6 +207,12 @@ pub(super) fn socket_inodes(files: &[PathBuf]) -> Vec<u32> {
     files.iter().filter_map(|file| socket_inode(file)).collect()
 }
 
+/// The inodes of the sockets among a process's first open files, as far as the daemon may see them.
+pub(in crate::io::checks) fn first_sockets(pid: u32) -> impl Iterator<Item = u32> {
+    let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    files.take(MAX_FILES).filter_map(|file| socket_inode(&file.path()))
+}
+
 /// `None`: the file is closed, or is not a socket. This does not block.
 pub(in crate::io::checks) fn socket_inode(file: &Path) -> Option<u32> {
     let link = fs::read_link(file).ok()?;
@@ -201,6 +223,50 @@ pub(in crate::io::checks) fn socket_inode(file: &Path) -> Option<u32> {
 pub(in crate::io::checks) fn has_own_namespace(pid: u32, kind: &str) -> bool {
     let own = fs::read_link(format!("/proc/self/ns/{kind}")).ok();
     fs::read_link(format!("/proc/{pid}/ns/{kind}")).is_ok_and(|other| Some(other) != own)
+}
+
+pub(in crate::io::checks) fn place(pid: u32) -> Place {
+    // The mount namespace does not count: a systemd unit with `PrivateTmp=` has its own, but the same files.
+    let has_own_root = root(&pid.to_string()).is_some_and(|other| Some(other) != root("self"));
+    if has_own_namespace(pid, "net") {
+        Place::OwnNetwork
+    } else if has_own_root || has_own_namespace(pid, "pid") || has_own_namespace(pid, "user") {
+        Place::Container
+    } else if runs_as_trusted_user(pid) {
+        Place::Host
+    } else {
+        Place::OtherUser
+    }
+}
+
+/// The device and the inode of the root directory of a process, which is a number or `self`. `None`: the daemon may not see its files.
+pub(super) fn root(process: &str) -> Option<(u64, u64)> {
+    fs::metadata(format!("/proc/{process}/root")).ok().map(|root| (root.dev(), root.ino()))
+}
+
+/// The path of a process's program. `None`: its name begins with none of these, or it cannot be trusted.
+pub(in crate::io::checks) fn trusted_program(pid: u32, names: &[&str]) -> Option<String> {
+    let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    // After an upgrade, the path leads to the new file.
+    let program = program.to_str()?.trim_end_matches(" (deleted)");
+    let name = Path::new(program).file_name()?.to_str()?;
+    let file = fs::metadata(program).ok()?;
+    // The file is not setuid or setgid, and only root or the daemon's user can change it.
+    let is_safe_file = file.mode() & 0o6022 == 0 && is_trusted(file.uid());
+    (is_safe_file && names.iter().any(|known| name.starts_with(known))).then(|| program.into())
+}
+
+/// Whether the user is root or the daemon's own.
+fn is_trusted(uid: u32) -> bool {
+    uid == 0 || uid == rustix::process::geteuid().as_raw()
+}
+
+/// Checks all four users of a process: real, effective, saved, and file system (proc(5), `status`).
+fn runs_as_trusted_user(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let users = status.lines().find_map(|line| line.strip_prefix("Uid:"));
+    let mut users = users.unwrap_or("none").split_whitespace().map(str::parse);
+    users.all(|user| user.is_ok_and(is_trusted))
 }
 
 /// Returns the start of a table in `/proc/PID/net`, which has room for 8,000 routes. The default route comes
@@ -215,7 +281,7 @@ fn start_of(table: impl Read) -> String {
 }
 
 /// Returns those of a process's sockets that listen for TCP connections.
-pub(super) fn listeners(pid: u32, inodes: &[u32]) -> Vec<Listener> {
+pub(in crate::io::checks) fn listeners(pid: u32, inodes: &[u32]) -> Vec<Listener> {
     let mut all = if has_own_namespace(pid, "net") {
         local::listeners_in(&pid.to_string())
     } else {

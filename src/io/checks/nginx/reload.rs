@@ -1,22 +1,21 @@
 //! Tests and reloads nginx after its files have changed.
 
-use super::conf::{self, NginxInfo};
+use super::super::generation::{Cause, Generation, Server};
 use super::inspector::RELOADED;
-use super::running::{self, Finder, Place};
-use super::{Load, READ_TIMEOUT, errors, processes};
+use super::processes::{self, Place};
+use super::readings::{self, Reading};
+use super::running::{self, Finder};
+use super::{Load, conf, errors};
+use crate::config::files::USE_COMMANDS;
 use crate::config::{Config, Kind, Vip};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
 
-/// A reload may take this long, besides three times as long as the test. nginx tries for 2.5 s to bind an address.
-const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of bytes that are read from an error log at a time.
 const MAX_LOG: u64 = 1 << 20;
 
@@ -26,19 +25,6 @@ pub(crate) struct Reloader {
     command: Option<Vec<String>>,
     pid_file: Option<PathBuf>,
     vips: Vec<IpAddr>,
-}
-
-/// Files that have passed nginx's test.
-pub(crate) struct Tested {
-    pub info: NginxInfo,
-    took: Duration,
-}
-
-impl Tested {
-    /// How long the check of nginx needs to read the files after a reload.
-    pub(crate) fn reading_time(&self) -> Duration {
-        Duration::from_secs(1) + self.took
-    }
 }
 
 impl Reloader {
@@ -59,9 +45,9 @@ impl Reloader {
         let Reloader { command, pid_file, vips } = self.clone();
         let found = spawn_blocking(move || Finder::default().find(pid_file.as_deref(), &vips, 0)).await;
         match found.map_err(|error| error.to_string())? {
-            Ok(master) if master.place >= Place::Container => {
-                Err("nginx runs in a container, but shared files need it on the host".into())
-            }
+            Ok(master) if master.place >= Place::Container => Err(format!(
+                "nginx runs in a container: {USE_COMMANDS}, and with --path for its mounted directory"
+            )),
             Ok(master) => {
                 let unknown = "nginx does not run as root: write its `command` into the check of nginx";
                 Ok((Some(master.pid), command.or(master.command).ok_or(unknown)?))
@@ -75,9 +61,19 @@ impl Reloader {
     }
 
     /// Runs `nginx -T`.
-    pub(crate) async fn test(&self) -> Result<Tested, String> {
-        let (began, (_, command)) = (Instant::now(), self.find().await?);
-        Ok(Tested { info: conf::find(&command, READ_TIMEOUT).await?, took: began.elapsed() })
+    pub(crate) async fn test(&self) -> Result<Reading, String> {
+        Ok(readings::read(&self.find().await?.1).await?)
+    }
+
+    /// See [`readings::recall`].
+    pub(crate) async fn recall_test(&self) -> Option<Reading> {
+        readings::recall(&self.find().await.ok()?.1).await
+    }
+
+    /// The present workers, also in a container. `None`: nginx does not run. This can block.
+    pub(crate) fn generation(&self) -> Option<Generation> {
+        let master = Finder::default().find(self.pid_file.as_deref(), &self.vips, 0).ok()?;
+        Some(Generation::of(Server::Nginx, master.pid, ErrorLogs::default()))
     }
 
     /// When the first worker with the present configuration has started, rounded down. `None`: nginx does not run.
@@ -94,90 +90,51 @@ impl Reloader {
     }
 
     /// Makes nginx load its files, and waits until its old workers no longer accept connections. Returns false if it does not run.
-    ///
-    /// A reload only counts once there are new workers: nginx can refuse files that pass its test, such as a changed
-    /// `limit_req_zone`, and only says so in its log.
-    pub(crate) async fn reload(&self, tested: &Tested) -> Result<bool, String> {
+    pub(crate) async fn reload(&self, tested: &Reading) -> Result<bool, String> {
         let (Some(master), _) = self.find().await? else { return Ok(false) };
         let logs: Vec<PathBuf> =
             tested.info.logs.iter().filter(|it| it.errors).map(|it| it.path.clone()).collect();
-        let begun = spawn_blocking(move || Reload::begin(master, &logs)).await;
-        let mut reload = begun.map_err(|error| error.to_string())??;
+        let found =
+            spawn_blocking(move || Generation::of(Server::Nginx, master, ErrorLogs::open(&logs))).await;
+        let generation = found.map_err(|error| error.to_string())?;
 
-        let limit = RELOAD_TIMEOUT + 3 * tested.took;
-        let end = Instant::now() + limit;
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let looked = spawn_blocking(move || (reload.phase(), reload)).await;
-            let (phase, same) = looked.map_err(|error| error.to_string())?;
-            reload = same;
-
-            let is_late = Instant::now() >= end;
-            match phase? {
-                Phase::Done => break,
-                // An old worker that has not reacted for so long hangs, and accepts nothing either.
-                Phase::BothAccept if is_late => break,
-                Phase::Loading if is_late => {
-                    let seconds = limit.as_secs();
-                    return Err(format!(
-                        "nginx has started no new workers within {seconds} s: see its error log"
-                    ));
-                }
-                Phase::Loading | Phase::BothAccept => {}
-            }
-        }
+        let pid = i32::try_from(master).ok().and_then(Pid::from_raw).ok_or("nginx has no process ID")?;
+        kill_process(pid, Signal::HUP).map_err(|error| format!("cannot reload nginx: {error}"))?;
+        readings::set_loading(true);
+        generation
+            .await_next(Cause::Daemon, tested.took)
+            .await
+            .inspect_err(|_| readings::set_loading(false))?;
         RELOADED.notify_waiters();
         Ok(true)
     }
 }
 
-enum Phase {
-    /// There is no new worker yet.
-    Loading,
-    /// The master tells the old workers to stop 100 ms after it has started the new ones.
-    BothAccept,
-    Done,
-}
+/// Each is read from where it ended before a reload. The methods can block.
+#[derive(Default)]
+pub(in crate::io::checks) struct ErrorLogs(Vec<File>);
 
-/// A reload that is under way. Its methods can block.
-struct Reload {
-    master: u32,
-    old_workers: Vec<u32>,
-    /// Each is read from where it ended before the reload.
-    logs: Vec<File>,
-}
-
-impl Reload {
-    fn begin(master: u32, paths: &[PathBuf]) -> Result<Reload, String> {
+impl ErrorLogs {
+    fn open(paths: &[PathBuf]) -> ErrorLogs {
         let mut logs = Vec::new();
         for path in paths.iter().filter(|path| path.is_file()) {
             logs.extend(File::open(path).and_then(|mut log| log.seek(SeekFrom::End(0)).map(|_| log)));
         }
-
-        let old_workers = processes::children(master);
-        let pid = i32::try_from(master).ok().and_then(Pid::from_raw).ok_or("nginx has no process ID")?;
-        kill_process(pid, Signal::HUP).map_err(|error| format!("cannot reload nginx: {error}"))?;
-        Ok(Reload { master, old_workers, logs })
+        ErrorLogs(logs)
     }
 
-    fn phase(&mut self) -> Result<Phase, String> {
-        let (old, new): (Vec<u32>, Vec<u32>) =
-            processes::children(self.master).into_iter().partition(|pid| self.old_workers.contains(pid));
-        if !new.is_empty() && old.into_iter().all(|pid| processes::accepting(pid).is_none()) {
-            return Ok(Phase::Done);
-        }
-
-        for log in &mut self.logs {
+    /// Why the master has refused files that pass its test, such as a changed `limit_req_zone`.
+    pub(in crate::io::checks) fn refusal(&mut self, master: u32) -> Option<String> {
+        for log in &mut self.0 {
             let mut bytes = Vec::new();
             let _ = log.take(MAX_LOG).read_to_end(&mut bytes);
-            if let Some((_, rest)) =
-                String::from_utf8_lossy(&bytes).split_once(&format!("[emerg] {}#", self.master))
+            if let Some((_, rest)) = String::from_utf8_lossy(&bytes).split_once(&format!("[emerg] {master}#"))
             {
                 let line = rest.lines().next().unwrap_or_default();
-                return Err(errors::refused_reload(line.split_once(": ").map_or(line, |it| it.1)));
+                return Some(errors::refused_reload(line.split_once(": ").map_or(line, |it| it.1)));
             }
         }
-        Ok(if new.is_empty() { Phase::Loading } else { Phase::BothAccept })
+        None
     }
 }
 
@@ -187,6 +144,11 @@ mod tests {
     use super::*;
     use std::fs;
     use std::process::{Child, Command};
+    use std::time::Duration;
+    use tokio::time::{Instant, sleep};
+
+    const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
     /// Stops nginx with its workers, also if the test fails.
     struct Running(Child);

@@ -7,14 +7,13 @@
 
 use super::super::published::Published;
 use super::master::PROGRAMS;
-use super::processes::{self, State, has_own_namespace};
+use super::processes::{self, Place, State, has_own_namespace};
 use crate::io::sys::local;
 use crate::io::sys::netlink::namespaces;
 use ipnet::Ipv4Net;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// The pid file of nginx's packages.
@@ -39,19 +38,6 @@ pub(super) struct Master {
     pub is_usual: bool,
     /// It has a network of its own, and no published web port is known to lead there.
     pub is_guess: bool,
-}
-
-/// Where an nginx runs. If several run, the first place counts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Place {
-    /// On the host, as root or as the daemon's user.
-    Host,
-    /// On the host, as another user.
-    OtherUser,
-    /// In a container that uses the host's network.
-    Container,
-    /// In a container with a network of its own.
-    OwnNetwork,
 }
 
 /// Finds nginx, and remembers enough not to mistake an unrelated nginx for one that has died.
@@ -204,21 +190,7 @@ pub(super) fn command_in(title: &str) -> Option<&str> {
 }
 
 fn master(pid: u32) -> Master {
-    let root =
-        |process: &str| fs::metadata(format!("/proc/{process}/root")).map(|root| (root.dev(), root.ino()));
-    let other_root = root(&pid.to_string());
-    let shows_files = other_root.is_ok();
-    // The mount namespace does not count: a systemd unit with `PrivateTmp=` has its own, but the same files.
-    let has_own_root = other_root.is_ok_and(|other| Some(other) != root("self").ok());
-    let place = if has_own_namespace(pid, "net") {
-        Place::OwnNetwork
-    } else if has_own_root || has_own_namespace(pid, "pid") || has_own_namespace(pid, "user") {
-        Place::Container
-    } else if runs_as_trusted_user(pid) {
-        Place::Host
-    } else {
-        Place::OtherUser
-    };
+    let (place, shows_files) = (processes::place(pid), processes::root(&pid.to_string()).is_some());
     let command = if place == Place::Host { trusted_command(pid) } else { None };
     let is_usual = place < Place::Container && named_in(Path::new(USUAL_PID_FILE)) == Some(pid);
     Master { pid, command, place, shows_files, is_usual, is_guess: place == Place::OwnNetwork }
@@ -258,32 +230,8 @@ fn route(line: &str) -> Option<(Ipv4Net, Ipv4Addr)> {
 /// Returns the command of a master on this host, or `None` if its program cannot be trusted.
 fn trusted_command(pid: u32) -> Option<Vec<String>> {
     let mut words = split_title(processes::title(pid).strip_prefix("nginx: master process ")?);
-    let program = fs::read_link(format!("/proc/{pid}/exe")).ok()?;
-    // After an upgrade, the path leads to the new file.
-    let program = program.to_str()?.trim_end_matches(" (deleted)");
-    let name = Path::new(program).file_name()?.to_str()?;
-    let file = fs::metadata(program).ok()?;
-    let known = PROGRAMS.iter().any(|known| name.starts_with(known));
-    // The file is not setuid or setgid, and only root or the daemon's user can change it.
-    let is_safe_file = file.mode() & 0o6022 == 0 && is_trusted(file.uid());
-    if !known || !is_safe_file {
-        return None;
-    }
-    program.clone_into(words.first_mut()?);
+    *words.first_mut()? = processes::trusted_program(pid, &PROGRAMS)?;
     Some(words)
-}
-
-/// Whether the user is root or the daemon's own.
-fn is_trusted(uid: u32) -> bool {
-    uid == 0 || uid == rustix::process::geteuid().as_raw()
-}
-
-/// Checks all four users of a process: real, effective, saved, and file system (proc(5), `status`).
-fn runs_as_trusted_user(pid: u32) -> bool {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let users = status.lines().find_map(|line| line.strip_prefix("Uid:"));
-    let mut users = users.unwrap_or("none").split_whitespace().map(str::parse);
-    users.all(|user| user.is_ok_and(is_trusted))
 }
 
 /// Splits the command in a title into its arguments. The title has no quotes, so the value of `-g` ends where a word ends with `;` and

@@ -4,7 +4,7 @@ use super::conf::{Outline, Site};
 use super::files::{self, Files};
 use super::handshakes::{Answer, Certificate, Round};
 use super::loads::{Load, Sample};
-use super::running::Place;
+use super::processes::Place;
 use super::{Configuration, NginxState, Shared, processes};
 use crate::config::Nginx;
 use crate::io::locked;
