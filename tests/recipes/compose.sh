@@ -23,10 +23,10 @@ if [ -z "${RECIPE_INSIDE-}" ]; then
     exit
 fi
 network=$3
-# The block with the Compose file, and curl's exit code for a download during a move: 56 is a reset.
+# The block with the Compose file, and curl's exit code for a download during a move. 28 is a timeout: no challenge reaches that client.
 case $network in
     host) files=1 after_move=0 ;;
-    published) files=2 after_move=56 ;;
+    published) files=2 after_move=28 ;;
     *) fail "expected the network host or published, got $network" ;;
 esac
 mount -t overlay -o "lowerdir=$programs/usr:/usr" overlay /usr
