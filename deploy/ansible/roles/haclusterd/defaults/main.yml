@@ -8,11 +8,7 @@ haclusterd_priority: 100
 haclusterd_interface: ""
 haclusterd_config: ""
 haclusterd_files_hosts: []
-# The same choice as that of `haclusterd files trust`.
-haclusterd_files_paths: >-
-  {{ ['/etc/haproxy']
-  if haclusterd_config is search('(?m)^[^#\n]*program *= *.haproxy.') and haclusterd_config is not search('(?m)^[^#\n]*kind *= *.nginx.')
-  else ['/etc/nginx', '/etc/letsencrypt'] }}
+haclusterd_files_paths: [/etc/nginx, /etc/letsencrypt]
 haclusterd_files_ignore: []
 haclusterd_files_test: []
 haclusterd_files_reload: []

@@ -28,9 +28,7 @@ argument_specs:
         type: list
         elements: str
       haclusterd_files_paths:
-        description: >-
-          The directories that they share. The default is /etc/haproxy if `haclusterd_config` checks HAProxy and not nginx,
-          and otherwise /etc/nginx and /etc/letsencrypt
+        description: The directories that they share
         type: list
         elements: str
       haclusterd_files_ignore:
