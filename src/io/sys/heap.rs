@@ -6,7 +6,7 @@
 use std::cell::Cell;
 
 /// Jobs that use fewer bytes leave too little behind.
-const MIN_BYTES: usize = 2 << 20;
+const MIN_BYTES: usize = 512 << 10;
 
 /// Must be dropped on the job's thread, after all that the job has allocated.
 #[derive(Default)]
@@ -34,13 +34,20 @@ impl Drop for Loan {
 #[cfg(target_env = "gnu")]
 #[allow(unsafe_code, reason = "only glibc has these calls")]
 mod glibc {
+    use crate::io::locked;
     use crate::io::sys::realtime;
+    use std::sync::Mutex;
+
+    /// The number of large jobs.
+    static JOBS: Mutex<usize> = Mutex::new(0);
 
     /// glibc's own first value of both thresholds.
     const THRESHOLD: i32 = 128 << 10;
 
     /// glibc would count the end of a heap as returned, although `madvise` has failed, and never try again.
     pub(super) fn postpone_trimming() {
+        let mut jobs = locked(&JOBS);
+        *jobs += 1;
         // SAFETY: these calls only set parameters, under the allocator's lock.
         unsafe {
             libc::mallopt(libc::M_TRIM_THRESHOLD, i32::MAX);
@@ -49,6 +56,8 @@ mod glibc {
     }
 
     pub(super) fn trim() {
+        let mut jobs = locked(&JOBS);
+        *jobs -= 1;
         realtime::while_unlocked(|| {
             // SAFETY: as above.
             unsafe { libc::mallopt(libc::M_TRIM_THRESHOLD, THRESHOLD) };
@@ -56,6 +65,10 @@ mod glibc {
             drop(std::hint::black_box(Vec::<u8>::with_capacity(100 << 10)));
             // SAFETY: it only releases memory that is free.
             unsafe { libc::malloc_trim(0) };
+            if *jobs > 0 {
+                // SAFETY: as above.
+                unsafe { libc::mallopt(libc::M_TRIM_THRESHOLD, i32::MAX) };
+            }
         });
     }
 }

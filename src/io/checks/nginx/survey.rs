@@ -9,6 +9,7 @@ use super::{Configuration, NginxState, Shared, processes};
 use crate::config::Nginx;
 use crate::io::locked;
 use crate::io::sys::clock;
+use crate::io::sys::heap::Loan;
 use crate::io::sys::sockets::Listener;
 use glob::Pattern;
 use haclusterd_proto::sites::{self, MAX_SITES, Sites, Tls};
@@ -23,6 +24,8 @@ use tokio::time::{Instant, sleep};
 const INTERVAL: Duration = Duration::from_secs(3600);
 /// A site that may recover without a reload is asked again after the first time, which doubles up to the second.
 const RETRY_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(60));
+/// A survey needs about this many bytes for each site with a certificate.
+const SITE_MEMORY: usize = 4096;
 /// After a reload, the old workers still accept connections for 100 ms, with the old certificates.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
@@ -245,6 +248,8 @@ async fn run(
     loop {
         let (mut asked, mut pause, began) = (with_tls.clone(), RETRY_INTERVALS.0, Instant::now());
         loop {
+            let memory = Loan::default();
+            memory.note(SITE_MEMORY * asked.len());
             let before = locked(&shared.sites).found.clone();
             let (sites, again) =
                 loaded.ask(&asked, before.as_ref().map_or(&Sites::new(), |it| &it.sites)).await;
@@ -261,6 +266,7 @@ async fn run(
                 facts.progress = Progress::Ended;
                 facts.found = before.filter(|before| *before == found).or(Some(found));
             }
+            drop(memory);
 
             if again.is_empty() || began.elapsed() >= INTERVAL {
                 break;

@@ -24,6 +24,7 @@ mod walk;
 pub(super) use run::program_of;
 pub(crate) use servers::{Site, SiteTls};
 
+use crate::io::sys::heap::Loan;
 use built::BuildDefaults;
 use dump::Dump;
 use given::CommandLine;
@@ -38,6 +39,8 @@ use std::time::Duration;
 use stream::Targets;
 use walk::walk;
 
+/// Reading a configuration needs about this many bytes for each of its own.
+const PARSER_MEMORY: usize = 16;
 /// nginx's own default.
 pub(crate) const WORKER_CONNECTIONS: u32 = 512;
 
@@ -115,7 +118,12 @@ pub(crate) async fn find(command: &[String], timeout: Duration) -> Result<NginxI
     let (version, dump) = run::version_and_dump(command, timeout).await?;
     // With thousands of sites, this takes too long for a thread that runs checks.
     let command = command.to_vec();
-    let result = tokio::task::spawn_blocking(move || read(&command, &version, dump)).await;
+    let result = tokio::task::spawn_blocking(move || {
+        let memory = Loan::default();
+        memory.note(PARSER_MEMORY * dump.len());
+        read(&command, &version, dump)
+    })
+    .await;
     result.unwrap_or_else(|error| Err(error.to_string())).map_err(Error::Unreadable)
 }
 
