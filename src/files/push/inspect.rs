@@ -9,9 +9,15 @@ use haclusterd_proto::sites::and_more;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+/// Of more new sites, an even sample is asked. Thousands would take longer than the rest of the push.
+const MAX_ASKED: usize = 200;
+
 impl Push<'_> {
     /// Fails if the hosts answer differently for a new site, or have loaded different files from outside the paths.
     pub(super) fn inspect(&mut self, new_sites: BTreeSet<String>) -> Result<()> {
+        // An odd step also reaches both ports of such sites.
+        let step = new_sites.len().div_ceil(MAX_ASKED) | 1;
+        let new_sites: BTreeSet<String> = new_sites.into_iter().step_by(step).collect();
         let mut hosts = Vec::new();
         for (at, reply) in self.parties.ask_all(Phase::Installed, |_| Request::Inspect(new_sites.clone())) {
             // `status` reports the others.

@@ -261,6 +261,8 @@ async fn ask(site: &Site, connector: Option<TlsConnector>) -> Option<Answer> {
     let host = if site.name.is_empty() { "localhost".into() } else { site.name.replace('*', "any") };
 
     let stream = TcpStream::connect(address).await.ok()?;
+    // The request would wait 40 ms for the acknowledgment of the handshake's last packet.
+    stream.set_nodelay(true).ok()?;
     if site.tls.is_none() {
         return Some(Answer::Status { code: status(stream, &host).await?, is_trusted: true });
     }
