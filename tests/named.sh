@@ -88,7 +88,7 @@ case "$target $name" in
     'bench sites') ## Time and memory of the survey of 200 and 2,000 HTTPS sites
         measure bench::nginx_sites --test-threads 1
         ;;
-    'bench files') ## A push to three hosts, with 12 and 2,000 sites and with 50 MiB
+    'bench files') ## A push to three hosts, with 20 to 2,000 sites, 5,000 files and 50 MiB
         measure bench::files --test-threads 1
         ;;
     'bench commands') ## The time of each command and of the status page, with 1, 100 and 1,023 VIPs

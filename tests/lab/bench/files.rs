@@ -4,11 +4,13 @@ use crate::benchmark;
 use crate::files::{shared, sharing};
 use crate::lab::Lab;
 use crate::nginx_sites::{server, write_certificate};
+use crate::node::Node;
 use serde_json::Value;
 use std::fs;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 fn push(lab: &Lab, what: &str) {
+    rest(lab);
     let (term, began) = (lab.vip_status(1)["term"].clone(), Instant::now());
     let report: Value = serde_json::from_str(&lab.nodes[0].must(&["files", "push", "-o", "json"])).unwrap();
     let steps = report["steps"]
@@ -20,6 +22,31 @@ fn push(lab: &Lab, what: &str) {
 
     assert_eq!(lab.vip_status(1)["term"], term);
     assert!(lab.nodes.iter().all(|node| !node.log().contains("lease expired")));
+}
+
+/// Each daemon's memory that no file backs, in MB.
+fn private_memory(lab: &Lab) -> Vec<u64> {
+    let of = |node: &Node| {
+        let status = fs::read_to_string(format!("/proc/{}/status", node.pid().as_raw_pid())).unwrap();
+        let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        kib.trim_end_matches("kB").trim().parse::<u64>().unwrap() * 1024 / 1_000_000
+    };
+    lab.nodes.iter().map(of).collect()
+}
+
+/// Lets the checks finish their work on the last reload, as it is between an admin's changes.
+fn rest(lab: &Lab) {
+    let ticks = |node: &Node| {
+        let stat = fs::read_to_string(format!("/proc/{}/stat", node.pid().as_raw_pid())).unwrap();
+        stat.split(' ').skip(13).take(2).map(|it| it.parse::<u64>().unwrap()).sum::<u64>()
+    };
+    loop {
+        let before: u64 = lab.nodes.iter().map(ticks).sum();
+        std::thread::sleep(Duration::from_secs(3));
+        if lab.nodes.iter().map(ticks).sum::<u64>() - before < 45 {
+            return println!("private memory: {:?} MB", private_memory(lab));
+        }
+    }
 }
 
 /// Each site has a certificate of its own, and a redirect on port 80.
@@ -36,14 +63,24 @@ fn with_sites(count: usize) {
     }
 
     push(&lab, &format!("{count} new sites"));
-    fs::write(dir.join("comment.site"), "# a change\n").unwrap();
-    push(&lab, &format!("one change among {count} sites"));
+    for round in 0..3 {
+        let file = dir.join(format!("site{round}.example.com.site"));
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace("301", "308")).unwrap();
+        push(&lab, &format!("one changed line among {count} sites"));
+    }
+    rest(&lab);
 }
 
 #[test]
 #[ignore = "a benchmark: make bench NAME=files"]
-fn with_12_sites() {
-    benchmark(|| with_sites(12));
+fn with_20_sites() {
+    benchmark(|| with_sites(20));
+}
+
+#[test]
+#[ignore = "a benchmark: make bench NAME=files"]
+fn with_200_sites() {
+    benchmark(|| with_sites(200));
 }
 
 #[test]
@@ -62,5 +99,24 @@ fn with_50_mib() {
             fs::write(shared(&lab.nodes[0]).join(format!("{number}.bin")), &bytes).unwrap();
         }
         push(&lab, "50 MiB");
+        rest(&lab);
+    });
+}
+
+#[test]
+#[ignore = "a benchmark: make bench NAME=files"]
+fn with_5000_files() {
+    benchmark(|| {
+        let (lab, mut bytes) = (sharing(3), vec![0; 4096]);
+        for number in 0..5000 {
+            fastrand::fill(&mut bytes);
+            fs::write(shared(&lab.nodes[0]).join(format!("{number}.bin")), &bytes).unwrap();
+        }
+        push(&lab, "5,000 new files");
+        for round in 0..3 {
+            fs::write(shared(&lab.nodes[0]).join("0.bin"), round.to_string()).unwrap();
+            push(&lab, "one change among 5,000 files");
+        }
+        rest(&lab);
     });
 }
