@@ -17,7 +17,7 @@ pub(crate) const UNKNOWN_SERVICE: &str = "neither nginx nor HAProxy is known to 
 pub struct Files {
     pub scope: Scope,
     pub trusted: Vec<Trusted>,
-    /// They replace the daemon's own handling of nginx and HAProxy.
+    /// They replace the daemon's own handling of HAProxy, and of an nginx that has no check or does not run on the host.
     pub commands: Option<Commands>,
 }
 
@@ -31,6 +31,7 @@ pub struct Commands {
 /// What must test and load the shared files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Readers {
+    /// Beside commands, it only counts while it runs on the host.
     pub has_nginx: bool,
     pub other: Option<Program>,
 }
@@ -72,13 +73,17 @@ impl Readers {
     /// A server reads the files if a path has its name. So does a checked nginx, or else a checked HAProxy.
     pub(crate) fn new(paths: &[PathBuf], commands: Option<Commands>, checked: Checked) -> Readers {
         if let Some(commands) = commands {
-            return Readers { has_nginx: false, other: Some(Program::Commands(commands)) };
+            return Readers { has_nginx: checked.nginx, other: Some(Program::Commands(commands)) };
         }
 
         let shares = |name| paths.iter().any(|path| path.ends_with(name));
         let has_nginx = checked.nginx || shares("nginx");
         let has_haproxy = shares("haproxy") || (checked.haproxy && !has_nginx);
         Readers { has_nginx, other: has_haproxy.then_some(Program::Haproxy) }
+    }
+
+    pub(crate) fn has_commands(&self) -> bool {
+        matches!(self.other, Some(Program::Commands(_)))
     }
 
     /// The subject of a sentence.

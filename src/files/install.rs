@@ -286,8 +286,8 @@ impl Installation {
 
         let ran_edits = host.service.runs_present_files();
         if guard.is_some_and(|it| it.keeps_health) {
-            // A new host has the ports of its package.
-            host.service.note_health(!self.before.is_empty());
+            // A new backup has the ports of its package.
+            host.service.note_health(!self.before.is_empty() || host.owns_vip()?);
         }
         for tree in &self.trees {
             store.save_tree(tree)?;

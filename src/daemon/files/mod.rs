@@ -206,7 +206,7 @@ impl SharedFiles {
     ) -> Result<Vec<PathBuf>, String> {
         let readers = Readers::new(&scope.paths, commands, locked(&self.settings).checked);
         let mut files = Vec::new();
-        if readers.has_nginx {
+        if readers.has_nginx && (!readers.has_commands() || self.nginx().runs_on_host().await) {
             self.nginx().find().await?;
             if let Ok(tested) = self.nginx().test().await {
                 files.extend(tested.info.outline.compared_files().into_iter().map(|(file, _)| file));

@@ -1,7 +1,7 @@
 //! HAProxy, or a service for which the operator has written commands.
 
 use super::worker::Worker;
-use crate::config::files::{Commands, Program, USE_COMMANDS};
+use crate::config::files::{Commands, Program, UNKNOWN_SERVICE, USE_COMMANDS};
 use crate::io::checks::generation::{Cause, Generation};
 use crate::io::checks::haproxy::Haproxy;
 use crate::io::files::commands;
@@ -10,6 +10,7 @@ use haclusterd_files::host::Rejection;
 use haclusterd_files::scope::Scope;
 use rustix::process::{Pid, Signal, kill_process};
 use std::cell::Cell;
+use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -83,10 +84,8 @@ impl<'a> Driver<'a> {
         self.has_run.set(true);
 
         // The command cannot know whether these refuse their reload.
-        let nginx = self.worker.files.nginx().generation();
-        let haproxy = find_haproxy(self.scope).unwrap_or_default();
-        let generations: Vec<Generation> =
-            haproxy.iter().filter_map(Haproxy::generation).chain(nginx).collect();
+        let mut generations = Haproxy::all_generations();
+        generations.extend(self.worker.files.nginx().generation());
 
         commands::run(RELOAD, command, &[])?;
         thread::sleep(SIGNAL_TIME);
@@ -114,7 +113,13 @@ pub(super) fn check_commands(Commands { test, reload }: &Commands) -> Result<(),
 /// This can block.
 pub(super) fn find_haproxy(scope: &Scope) -> Result<Vec<Haproxy>, String> {
     let places = Places::new(scope);
-    let is_shared =
-        |file: &std::path::Path| scope.locate(file).is_some() || matches!(places.of(file), Place::Shared(_));
-    Haproxy::find(is_shared).map_err(|why| format!("{why}: {USE_COMMANDS}"))
+    let is_shared = |file: &Path| scope.locate(file).is_some() || matches!(places.of(file), Place::Shared(_));
+    let found = Haproxy::find(is_shared).map_err(|why| format!("{why}: {USE_COMMANDS}"))?;
+
+    // It may only share its certificates.
+    let is_its_own = scope.paths.iter().any(|path| path.iter().any(|part| part == "haproxy"));
+    if !is_its_own && !found.iter().flat_map(|it| &it.files).any(|file| is_shared(file)) {
+        return Err(UNKNOWN_SERVICE.into());
+    }
+    Ok(found)
 }

@@ -10,7 +10,7 @@ use crate::io::locked;
 use haclusterd_files::host::{Rejection, Service, Sites};
 use haclusterd_files::message::Inspection;
 use haclusterd_files::scope::Scope;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -19,6 +19,8 @@ pub(super) struct Services<'a> {
     scope: &'a Scope,
     name: &'static str,
     nginx: Option<Nginx<'a>>,
+    /// See [`Readers::has_nginx`]. Most jobs never need to find that out.
+    uses_nginx: OnceCell<bool>,
     other: Option<Driver<'a>>,
     /// The last test of this job, with the files that it has read. The pushing host would repeat it twice.
     last_test: RefCell<Option<(Stamp, Result<Sites, Rejection>)>>,
@@ -32,18 +34,27 @@ impl<'a> Services<'a> {
             scope,
             name: readers.name(),
             nginx: readers.has_nginx.then(|| Nginx::new(worker, scope)),
+            uses_nginx: if readers.has_commands() { OnceCell::new() } else { true.into() },
             other: readers.other.map(|program| Driver::new(worker, scope, program)),
             last_test: RefCell::default(),
             baseline: Cell::default(),
         }
     }
 
+    fn nginx(&self) -> Option<&Nginx<'a>> {
+        let runs_on_host = || {
+            let reloader = self.worker.files.nginx();
+            self.worker.wait(async move { reloader.runs_on_host().await })
+        };
+        self.nginx.as_ref().filter(|_| *self.uses_nginx.get_or_init(runs_on_host))
+    }
+
     fn test_all(&self) -> Result<Sites, Rejection> {
-        if self.nginx.is_none() && self.other.is_none() {
+        if self.nginx().is_none() && self.other.is_none() {
             return Err(Rejection::of_setup(UNKNOWN_SERVICE.into()));
         }
 
-        let sites = self.nginx.as_ref().map(Nginx::test).transpose()?.unwrap_or_default();
+        let sites = self.nginx().map(Nginx::test).transpose()?.unwrap_or_default();
         self.other.iter().try_for_each(Driver::test).map_err(|rejection| self.of_other(rejection))?;
         Ok(sites)
     }
@@ -68,12 +79,12 @@ impl Service for Services<'_> {
     }
 
     fn test_unless_passed(&self) -> Result<Sites, Rejection> {
-        let known = self.nginx.as_ref().filter(|_| self.other.is_none()).and_then(Nginx::recall_test);
+        let known = self.nginx().filter(|_| self.other.is_none()).and_then(Nginx::recall_test);
         known.map_or_else(|| self.test(), Ok)
     }
 
     fn reload(&self) -> Result<bool, Rejection> {
-        let runs = self.nginx.as_ref().map_or(Ok(false), Nginx::reload)?;
+        let runs = self.nginx().map_or(Ok(false), Nginx::reload)?;
         let Some(other) = &self.other else { return Ok(runs) };
 
         let (stamp, loaded) = (Stamp::of(self.scope), &self.worker.files.loaded_by_other);
@@ -84,7 +95,7 @@ impl Service for Services<'_> {
     }
 
     fn running_sites(&self) -> Sites {
-        self.nginx.as_ref().map(Nginx::running_sites).unwrap_or_default()
+        self.nginx().map(Nginx::running_sites).unwrap_or_default()
     }
 
     /// Of another service than nginx, the daemon only knows its own reloads.
@@ -93,12 +104,15 @@ impl Service for Services<'_> {
         if self.other.is_some() && loaded.is_none_or(|stamp| stamp != Stamp::of(self.scope)) {
             return false;
         }
-        self.nginx.as_ref().map_or(self.other.is_some(), Nginx::runs_present_files)
+        self.nginx().map_or(self.other.is_some(), Nginx::runs_present_files)
     }
 
     fn await_reading(&self) {
-        let times =
-            self.nginx.iter().map(Nginx::reading_time).chain(self.other.iter().map(Driver::reading_time));
+        let times = self
+            .nginx()
+            .into_iter()
+            .map(Nginx::reading_time)
+            .chain(self.other.iter().map(Driver::reading_time));
         std::thread::sleep(times.max().unwrap_or_default());
     }
 
@@ -111,16 +125,16 @@ impl Service for Services<'_> {
     }
 
     fn ask_sites(&self, only: &BTreeSet<String>, changed: &BTreeSet<PathBuf>) {
-        if let Some(nginx) = &self.nginx {
+        if let Some(nginx) = self.nginx() {
             nginx.ask_sites(only, changed);
         }
     }
 
     fn compare_sites(&self) -> Result<usize, String> {
-        self.nginx.as_ref().map_or(Ok(0), Nginx::compare_sites)
+        self.nginx().map_or(Ok(0), Nginx::compare_sites)
     }
 
     fn inspect(&self, sites: &BTreeSet<String>) -> Inspection {
-        self.nginx.as_ref().map(|nginx| nginx.inspect(sites)).unwrap_or_default()
+        self.nginx().map(|nginx| nginx.inspect(sites)).unwrap_or_default()
     }
 }

@@ -65,12 +65,16 @@ impl Baseline {
 
     /// Fails unless all checks pass again, and all ports are open.
     pub(crate) async fn compare(self) -> Result<(), String> {
+        // A script may count its failures.
+        let scripts = self.checks.iter().filter(|check| matches!(check.kind, Kind::Script(_)));
+        let pause = scripts.map(|check| check.interval).max().unwrap_or(PAUSE).min(PATIENCE);
+
         let end = Instant::now() + PATIENCE;
         while let Some(loss) = self.first_loss().await {
             if Instant::now() >= end {
                 return Err(loss);
             }
-            sleep(PAUSE).await;
+            sleep(pause).await;
         }
         Ok(())
     }
@@ -90,23 +94,36 @@ impl Baseline {
         self.sockets.iter().copied().filter(is_closed).collect()
     }
 
-    /// Whether a check finds the service gone, and none finds it there. In doubt, it runs, because a needless reload only fails.
+    /// Whether the checks find the service gone. In doubt, it runs, because a needless reload only fails.
     pub(crate) async fn is_stopped(mut self) -> bool {
-        self.checks.retain(|check| !matches!(check.kind, Kind::Script(_)));
-        for (check, result) in self.checks.iter().zip(run_all(&self.checks).await) {
-            let is_process = matches!(check.kind, Kind::Process(_));
-            if !(result.is_refused || (is_process && result.failure.is_some())) {
-                return false;
-            }
+        let processes = Vec::from_iter(self.checks.extract_if(.., |it| matches!(it.kind, Kind::Process(_))));
+        if !processes.is_empty() {
+            return run_all(&processes).await.iter().all(|run| run.failure.is_some());
         }
+        if self.closed().len() < self.sockets.len() {
+            return false;
+        }
+
+        // A published port needs no listener.
+        self.checks.retain(asks_this_host);
         if !self.checks.is_empty() {
-            return true;
+            return run_all(&self.checks).await.iter().all(|run| run.is_refused);
         }
 
         // An nginx that runs may be another one, so it only counts without other checks.
         let vips: Vec<IpAddr> = self.sockets.iter().map(SocketAddr::ip).collect();
         self.has_nginx && spawn_blocking(move || !nginx::runs(&vips)).await.unwrap_or(false)
     }
+}
+
+fn asks_this_host(check: &Check) -> bool {
+    let address = match &check.kind {
+        Kind::Http(http) => http.url.address,
+        Kind::Tcp(address) => *address,
+        Kind::Udp(udp) => udp.address,
+        _ => return false,
+    };
+    address.ip().is_loopback() || local::has_address(address.ip())
 }
 
 struct Run {

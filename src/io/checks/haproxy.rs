@@ -11,8 +11,11 @@ use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 const PROGRAM: &str = "haproxy";
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// These begin the names of the variables that would make a test act as a master that reloads.
 const OWN_VARIABLES: [&str; 3] = ["HAPROXY_MWORKER", "HAPROXY_PROCESSES", "HAPROXY_STARTUPLOGS_FD"];
 
@@ -32,7 +35,7 @@ pub(crate) struct Haproxy {
 impl Haproxy {
     /// Those that read shared files. Without any, all others, or else the stopped one of the package.
     pub(crate) fn find(is_shared: impl Fn(&Path) -> bool) -> Result<Vec<Haproxy>, String> {
-        let masters: Vec<u32> = processes::all().filter(|pid| is_first_process(*pid)).collect();
+        let masters = first_processes();
         let all: Vec<Haproxy> = masters.iter().filter_map(|pid| Haproxy::running(*pid)).collect();
         if all.is_empty() && !masters.is_empty() {
             return Err("HAProxy runs in a container, without -W, or not as root".into());
@@ -82,9 +85,22 @@ impl Haproxy {
         Haproxy { master: None, files, test, environment: Vec::new() }
     }
 
-    /// `None`: it does not run.
+    /// The present workers. `None`: it does not run. Waits for a start or a reload, which may have read the old files.
     pub(crate) fn generation(&self) -> Option<Generation> {
-        Some(Generation::of(Server::Haproxy, self.master?, ErrorLogs::default()))
+        let (master, end) = (self.master?, Instant::now() + START_TIMEOUT);
+        while (processes::children(master).is_empty() || !processes::is_idle(master))
+            && processes::state(master) != State::Exited
+            && Instant::now() < end
+        {
+            thread::sleep(Duration::from_millis(10));
+        }
+        Some(Generation::of(Server::Haproxy, master, ErrorLogs::default()))
+    }
+
+    /// The present workers of all masters, also in containers. That only reads `/proc`, so it needs no trust.
+    pub(crate) fn all_generations() -> Vec<Generation> {
+        let masters = first_processes().into_iter().filter(|pid| !processes::children(*pid).is_empty());
+        masters.map(|master| Generation::of(Server::Haproxy, master, ErrorLogs::default())).collect()
     }
 
     /// The unit whose reload is that of this master. It may do more than send the signal, such as save the servers' states.
@@ -93,13 +109,14 @@ impl Haproxy {
     }
 }
 
-/// Whether it is an HAProxy in the daemon's network, and not a worker.
-fn is_first_process(pid: u32) -> bool {
-    let is_alive =
+/// The processes of HAProxy that are not workers. One that only has a network of its own serves other clients.
+fn first_processes() -> Vec<u32> {
+    let is_first =
         |stat: processes::Stat| stat.state != State::Exited && processes::name(stat.parent) != PROGRAM;
-    processes::name(pid) == PROGRAM
-        && processes::stat(pid).is_some_and(is_alive)
-        && processes::place(pid) != Place::OwnNetwork
+    let is_elsewhere =
+        |pid| processes::place(pid) == Place::OwnNetwork && !processes::has_own_namespace(pid, "pid");
+    let named = processes::all().filter(|pid| processes::name(*pid) == PROGRAM);
+    named.filter(|pid| processes::stat(*pid).is_some_and(is_first) && !is_elsewhere(*pid)).collect()
 }
 
 fn strings_of(pid: u32, file: &str) -> Option<Vec<OsString>> {

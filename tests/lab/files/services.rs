@@ -1,6 +1,6 @@
 //! Other services than nginx on the host: HAProxy, and those with commands.
 
-use super::{PATH, THREE, VIP, has, mount_shared, served, shared, sharing, sharing_with, trust, write_site};
+use super::{PATH, THREE, VIP, has, mount_shared, prepare, served, shared, sharing, trust, write_site};
 use crate::lab::Lab;
 use crate::net::Net;
 use crate::node::Node;
@@ -80,6 +80,7 @@ fn haproxy_gets_a_change_but_no_typo_port_in_use_or_closed_port() {
         assert_eq!(lab.vip_status(1)["term"], term);
 
         ends(&lab, 1, "files restore", 0, "changed conf.d/web.cfg");
+        ends(&lab, 1, "files trust lb2 --path /mnt/other", 1, "neither nginx nor HAProxy is known to read");
         ends(&lab, 1, "files undo", 0, "lb1  tested, reloaded\n");
         assert_eq!(all_served(&lab), ["v1"; 3]);
     });
@@ -113,14 +114,21 @@ fn preferred_host_with_an_outdated_haproxy_does_not_get_the_vip() {
 fn trust_with_commands(node: &Node) -> std::process::Output {
     let nginx = node.nginx.start_line();
     let (test, reload) = (format!("{nginx} -t"), format!("{nginx} -s reload"));
-    node.run(&["files", "trust", "lb1", "lb2", "--test", &test, "--reload", &reload])
+    node.run(&["files", "trust", "lb1", "lb2", "--path", PATH, "--test", &test, "--reload", &reload])
 }
 
 const PING: &str = "[[check]]\nname = 'ping'\nkind = 'http'\nurl = 'http://127.0.0.1/'\ntimeout = '9s'\n";
 
 fn with_commands() -> Lab {
-    let lab = sharing_with(2, |node| node.extra_config = PING.into());
+    let lab = Lab::form_with(&THREE[..2], VIP, |node| {
+        prepare(node);
+        (node.watches_nginx, node.finds_nginx) = (false, false);
+        node.extra_config = PING.into();
+    });
+    ends(&lab, 1, "files trust lb2", 1, "with the commands for the service in --test and --reload");
     lab.nodes.iter().for_each(|node| assert!(trust_with_commands(node).status.success()));
+    lab.until_ok(1..=2);
+    lab.nodes[0].must(&["files", "push"]);
     lab
 }
 
@@ -150,6 +158,20 @@ fn commands_load_a_change_and_a_failed_check_or_refused_reload_takes_it_back() {
         lab.until("lb2's port is closed", |lab| served(lab, 2).is_empty());
         ends(&lab, 1, "files push", 0, "lb2  tested; the service does not run");
         assert!(has(&lab.nodes[1], "v3"));
+    });
+}
+
+#[test]
+fn commands_of_a_second_service_leave_the_checked_nginx_its_test_and_reload() {
+    in_parallel(|| {
+        let lab = sharing(2);
+        (1..=2)
+            .for_each(|host| ends(&lab, host, "files trust lb1 lb2 --test true --reload true", 0, "shares"));
+        write_site(&lab.nodes[0], "typo;");
+        ends(&lab, 1, "files push", 1, "unknown directive");
+        write_site(&lab.nodes[0], "return 200 v2;");
+        lab.nodes[0].must(&["files", "push"]);
+        assert_eq!(all_served(&lab), ["v2"; 2]);
     });
 }
 

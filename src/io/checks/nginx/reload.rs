@@ -60,6 +60,10 @@ impl Reloader {
         }
     }
 
+    pub(crate) async fn runs_on_host(&self) -> bool {
+        matches!(self.find().await, Ok((Some(_), _)))
+    }
+
     /// Runs `nginx -T`.
     pub(crate) async fn test(&self) -> Result<Reading, String> {
         Ok(readings::read(&self.find().await?.1).await?)
