@@ -324,7 +324,8 @@ fn without_nginx(at: usize, config: &mut Config) {
 /// L5: with HAProxy, with nginx in a container, and with a second VIP beside an nginx that is stopped.
 #[test]
 fn preferred_host_catches_up_before_it_gets_the_vip_of_any_service() {
-    let cases: [(fn(usize, &mut Config), Listing); 3] = [
+    type Adjust = fn(usize, &mut Config);
+    let cases: [(Adjust, Listing); 3] = [
         (without_nginx, Listing::Impossible),
         (by_number, Listing::Impossible),
         (without_nginx, Listing::Pending),

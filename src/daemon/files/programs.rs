@@ -78,7 +78,7 @@ impl<'a> Driver<'a> {
 
     fn reload_by(&self, command: &[String]) -> Result<bool, Rejection> {
         let baseline = self.worker.files.baseline();
-        if !self.has_run.get() && self.worker.wait(baseline.is_stopped()) {
+        if !self.has_run.get() && self.worker.wait(baseline.finds_service_stopped()) {
             return Ok(false);
         }
         self.has_run.set(true);

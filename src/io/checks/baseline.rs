@@ -95,7 +95,7 @@ impl Baseline {
     }
 
     /// Whether the checks find the service gone. In doubt, it runs, because a needless reload only fails.
-    pub(crate) async fn is_stopped(mut self) -> bool {
+    pub(crate) async fn finds_service_stopped(mut self) -> bool {
         let processes = Vec::from_iter(self.checks.extract_if(.., |it| matches!(it.kind, Kind::Process(_))));
         if !processes.is_empty() {
             return run_all(&processes).await.iter().all(|run| run.failure.is_some());
