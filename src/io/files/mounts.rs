@@ -2,7 +2,7 @@
 //!
 //! A push replaces a file with a new one. Such a mount keeps the old one, so the container would test and load that.
 
-use crate::io::checks::nginx::processes;
+use crate::io::sys::local;
 use crate::io::sys::mounts::{self, Mount};
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,7 +18,7 @@ pub(crate) fn check(root: &Path, counts: impl Fn(&Path) -> bool) -> Result<(), S
     let source = own.source.join(real.strip_prefix(&own.point).unwrap_or(&real));
 
     let mut seen = BTreeSet::from_iter(fs::read_link("/proc/self/ns/mnt"));
-    for pid in processes::all() {
+    for pid in local::process_ids() {
         if !fs::read_link(format!("/proc/{pid}/ns/mnt")).is_ok_and(|namespace| seen.insert(namespace)) {
             continue;
         }

@@ -157,6 +157,12 @@ pub(crate) fn sockets(ports: &BTreeSet<u16>, refused: &[SocketAddr]) -> Vec<Sock
     sockets.into_iter().collect()
 }
 
+/// The IDs of all processes. This can block.
+pub(in crate::io) fn process_ids() -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
 /// All listening sockets. Reading the files takes milliseconds, so they are only for kernels without `tcp_diag`.
 pub(in crate::io) fn listeners() -> Vec<Listener> {
     super::sockets::listening().ok().filter(|all| !all.is_empty()).unwrap_or_else(|| listeners_in("self"))

@@ -25,7 +25,7 @@ mod loads;
 mod logs;
 pub(super) mod master;
 mod plan;
-pub(in crate::io) mod processes;
+pub(super) mod processes;
 mod readings;
 pub(super) mod reload;
 mod revive;

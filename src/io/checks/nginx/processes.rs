@@ -3,6 +3,7 @@
 //! Everything here can block, so a `BlockingWorker` runs it.
 
 use crate::io::sys::local;
+pub(in crate::io::checks) use crate::io::sys::local::process_ids as all;
 use crate::io::sys::sockets::Listener;
 use std::fs::{self, File};
 use std::io::Read;
@@ -125,12 +126,6 @@ pub(super) fn title(pid: u32) -> String {
 
 pub(super) fn is_shutting_down(worker: u32) -> bool {
     title(worker).contains(SHUTTING_DOWN)
-}
-
-/// Returns the IDs of all processes.
-pub(in crate::io) fn all() -> impl Iterator<Item = u32> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 /// Returns the master's children. After a reload, these include old workers until their last connection ends.
