@@ -12,6 +12,7 @@
 //!
 //! previous owner               owner
 //!    | Connections{open, ..}  ---> |   the connections that the previous owner still serves
+//!    | Http3{next_hops}       ---> |   it also serves those of HTTP/3, of which there is no list
 //! ```
 //! Each [`Advert`] contains all of its sender's requests, so the next one makes up for a lost one. If an advert no
 //! longer requests a VIP, the VIP is released.
@@ -91,6 +92,31 @@ pub enum Message {
         /// All ports that count as open have accepted the test.
         has_passed: bool,
     },
+    /// The sender finishes connections of HTTP/3. Needs [`Level::HTTP3`](crate::Level::HTTP3).
+    Http3(Http3),
+}
+
+/// A previous owner sends this to the owner with each complete report of its [`Connections`], while clients use its HTTP/3.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Http3 {
+    /// The VIP that the sender has handed over.
+    pub vip: VipId,
+    /// As in [`Connections`]. Empty: the sender no longer serves these clients.
+    pub next_hops: Vec<IpAddr>,
+}
+
+impl Http3 {
+    /// The message that ends the forwarding.
+    #[must_use]
+    pub fn over(vip: VipId) -> Http3 {
+        Http3 { vip, next_hops: Vec::new() }
+    }
+
+    /// Returns true if the message keeps its limit. An honest node sends no other.
+    #[must_use]
+    pub fn is_sound(&self) -> bool {
+        self.next_hops.len() <= 2
+    }
 }
 
 /// The last answer that a `gateway` check has had.

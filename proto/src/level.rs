@@ -18,6 +18,8 @@ impl Level {
     pub const OLDEST_RELEASE: &str = "0.7.0";
     /// Adds the conversations of `haclusterd files`, and the ranking by shared files.
     pub const FILES: Level = Level(7);
+    /// Adds the draining of HTTP/3.
+    pub const HTTP3: Level = Level(7);
     /// The level of this release.
     pub const NEWEST: Level = Level::FILES;
 }

@@ -113,7 +113,7 @@ pub(crate) fn moves() -> Vec<OwnerChange> {
 
 pub(crate) fn lb3_failed() -> Snapshot {
     let mut snapshot = three_nodes();
-    snapshot.vips[0].finishing = vec![Finishing { node: "lb2".into(), connections: Some(3) }];
+    snapshot.vips[0].finishing = vec![Finishing { node: "lb2".into(), connections: Some(3), http3: false }];
     snapshot.vips[0].priorities = vec![priority("lb2", Some(90))];
     snapshot.vips[0].ports = vec![80, 443];
     snapshot.vips[0].closed_ports = vec![ClosedPort { node: "lb2".into(), port: 443, is_filtered: true }];

@@ -9,6 +9,7 @@ use crate::engine::Input;
 use crate::engine::hooks::StateChange;
 use crate::io::api::web;
 use crate::io::checks;
+use crate::io::finishing::http3::Http3Ports;
 use crate::io::hooks::Hooks;
 use crate::io::locked;
 use crate::io::sys::local;
@@ -36,6 +37,9 @@ pub(super) struct Workers {
     sockets: Option<Vec<SocketAddr>>,
     /// The last [`ToCore::HttpSockets`].
     http_sockets: Vec<SocketAddr>,
+    http3: Http3Ports,
+    /// The last [`ToCore::Http3Ports`].
+    http3_ports: BTreeSet<SocketAddr>,
 }
 
 impl Workers {
@@ -79,6 +83,8 @@ impl Workers {
             check_changed,
             sockets: None,
             http_sockets: Vec::new(),
+            http3: Http3Ports::default(),
+            http3_ports: BTreeSet::new(),
         };
         workers.reconfigure(config);
         workers
@@ -93,6 +99,7 @@ impl Workers {
     pub(crate) fn reconfigure(&mut self, config: &Config) {
         // The engine must know the listeners before a check passes.
         self.ports = config.candidate_ports();
+        self.http3 = Http3Ports::new(config);
         self.report_ports();
 
         checks::allow_listening_on_vips(config, &self.state_dir);
@@ -122,6 +129,12 @@ impl Workers {
             self.core.send(ToCore::HttpSockets(http_sockets.clone()));
             self.core.send(ToCore::Input(Input::NginxSockets(http_sockets.clone())));
             self.http_sockets = http_sockets;
+        }
+
+        let http3_ports = self.http3.listening(&self.checks.nginx_quic_sockets());
+        if http3_ports != self.http3_ports {
+            self.core.send(ToCore::Http3Ports(http3_ports.clone()));
+            self.http3_ports = http3_ports;
         }
     }
 

@@ -52,6 +52,12 @@ impl Engine {
                     vip.leftovers.report_connections(connections, &vip.facts(&view), &view, outbox);
                 }
             }
+            Input::Http3 { vip, is_active } => {
+                let Parts { view, vips, outbox, .. } = self.parts(now);
+                if let Some(vip) = vips.change_soon(vip) {
+                    vip.leftovers.note_http3(is_active, &vip.facts(&view), &view, outbox);
+                }
+            }
             Input::UnmanagedAddress { vip, place }
                 if self.vips.get(vip).is_some_and(|vip| vip.conflicts.has_unmanaged(place.as_deref())) => {}
             Input::UnmanagedAddress { vip, place } => {
@@ -229,6 +235,9 @@ impl Engine {
                     vip.leftovers.receive_connections(from, connections, &vip.facts(view), view, outbox);
                 })
             }
+            Message::Http3(message) => self.change_vip(message.vip, now, |vip, view, outbox| {
+                vip.leftovers.receive_http3(from, message, &vip.facts(view), view, outbox);
+            }),
             Message::Unanswered(own) => self.node.ports.dead.note_report(from, own, now),
             Message::Kept(all) => {
                 for (id, millis) in all.into_iter().take(MAX_VIPS) {
@@ -569,6 +578,7 @@ fn is_frequent(input: &Input) -> bool {
             | Input::Removed(_)
             | Input::AddressLost(_)
             | Input::Connections(_)
+            | Input::Http3 { .. }
             | Input::UnmanagedAddress { .. }
             | Input::CloudAnswered { .. }
             | Input::Tried { .. }

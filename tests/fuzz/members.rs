@@ -234,6 +234,7 @@ pub mod seeds {
                     was_unreachable: true,
                 },
             )])),
+            Message::Http3(haclusterd_proto::cluster::Http3 { vip, next_hops: vec![[10, 0, 0, 1].into()] }),
             Message::TestMe,
             Message::Tested { has_passed: false },
             Message::GatewaySilent("nginx".into()),

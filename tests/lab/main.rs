@@ -37,6 +37,7 @@ mod hooks;
 #[path = "../hostile/mod.rs"]
 mod hostile;
 mod hosts;
+mod http3;
 mod kept;
 mod lab;
 mod many_vips;
@@ -64,6 +65,7 @@ mod placement;
 mod ports;
 mod proxy;
 mod proxy_arp;
+mod quic;
 mod releases;
 mod removed;
 mod renewals;

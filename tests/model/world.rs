@@ -968,7 +968,7 @@ impl Packet {
             Message::Reach(_) => "port tests".into(),
             Message::Cloud(_) => "cloud".into(),
             Message::Findings(_) => "findings".into(),
-            Message::Connections(_) | Message::Kept(_) => "connections".into(),
+            Message::Connections(_) | Message::Http3(_) | Message::Kept(_) => "connections".into(),
             Message::Unanswered(_) => "unanswered test".into(),
             Message::Ports(_) | Message::TestMe | Message::Tested { .. } => "ports".into(),
             Message::GatewaySilent(_) => "silent gateway".into(),

@@ -132,7 +132,7 @@ fn answers() -> impl Iterator<Item = Message> {
     })
 }
 
-fn reports() -> [Message; 11] {
+fn reports() -> [Message; 12] {
     let vip = VipId(1);
     let socket = address("10.0.0.11:443");
     let mac = MacAddr([2, 3, 4, 5, 6, 7]);
@@ -171,6 +171,7 @@ fn reports() -> [Message; 11] {
         )])),
         Message::TestMe,
         Message::Tested { has_passed: true },
+        Message::Http3(haclusterd_proto::cluster::Http3 { vip, next_hops: vec![[10, 0, 0, 1].into()] }),
     ]
 }
 
@@ -232,6 +233,7 @@ fn add_packets(examples: &mut Examples) {
             Message::Freed(_) => "freed",
             Message::Overrule(..) => "overrule",
             Message::Kept(_) => "kept",
+            Message::Http3(_) => "http3",
             Message::Unanswered(_) => "unanswered",
             Message::Ports(_) => "ports",
             Message::TestMe => "test me",

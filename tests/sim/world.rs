@@ -1135,7 +1135,7 @@ impl World {
             Action::ProbeNeighbors(vip) => self.schedule_input(at, 120, Input::NeighborAnswered(vec![vip])),
             Action::ResetStale { .. } | Action::CopyPackets { .. } => {}
             Action::ShareConnections(_) | Action::StoreConnections { .. } => {}
-            Action::Forward { .. } | Action::StopForwarding { .. } => {}
+            Action::Forward { .. } | Action::ForwardHttp3(_) | Action::StopForwarding { .. } => {}
             Action::Vrrp { vip, priority } => self.send_vrrp(at, vip, priority),
             Action::ProbeGateway if self.gateway_answers && !self.hosts[at].is_cut_off => {
                 self.schedule_input(at, 120, Input::GatewayAnswered)

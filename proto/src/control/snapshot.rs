@@ -429,8 +429,11 @@ pub struct VipPriority {
 pub struct Finishing {
     /// Name of the node.
     pub node: String,
-    /// Number of connections that are left. `None`: not counted yet.
+    /// Number of TCP connections that are left. `None`: not counted yet.
     pub connections: Option<u32>,
+    /// It also serves connections of HTTP/3, which cannot be counted.
+    #[serde(default)]
+    pub http3: bool,
 }
 
 /// Whether clients can reach a VIP.

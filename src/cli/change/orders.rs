@@ -247,7 +247,9 @@ fn wait_for_connections(
         let finishing = snapshot.vips.iter().map(|vip| (&vip.name, &vip.finishing));
         let here = finishing.flat_map(|(vip, all)| all.iter().map(move |one| (vip, one)));
         let here = here.filter(|(_, finishing)| finishing.node == snapshot.node);
-        if !has_explained && here.clone().any(|(_, finishing)| finishing.connections > Some(0)) {
+        if !has_explained
+            && here.clone().any(|(_, finishing)| finishing.connections > Some(0) || finishing.http3)
+        {
             has_explained = true;
             explain_wait(&snapshot.node, socket);
         }

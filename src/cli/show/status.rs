@@ -247,7 +247,12 @@ pub(crate) fn describe_finishing(finishing: &Finishing) -> String {
         Some(1) => "1 connection".to_owned(),
         Some(count) => format!("{count} connections"),
     };
-    format!("{} is draining {connections}", finishing.node)
+    let what = match finishing.connections {
+        _ if !finishing.http3 => connections,
+        None | Some(0) => "HTTP/3".to_owned(),
+        Some(_) => format!("{connections} and HTTP/3"),
+    };
+    format!("{} is draining {what}", finishing.node)
 }
 
 fn summary(snapshot: &Snapshot) -> String {

@@ -232,6 +232,11 @@ impl Executor {
         self.finisher.connections.send(Command::HttpSockets(sockets));
     }
 
+    /// See [`Finisher::set_http3`].
+    pub(super) fn set_http3_ports(&mut self, ports: BTreeSet<SocketAddr>) {
+        self.finisher.set_http3(ports, &self.installer);
+    }
+
     /// Spares this member the tests for ARP proxies.
     pub(crate) fn note_member(&self, record: &MemberRecord) {
         self.announcer.verifier.set_member(record.node, &record.macs);
@@ -605,6 +610,7 @@ impl Executor {
                 announcer.verifier.acks.leave_out(connections.vip, &connections.next_hops);
                 finisher.forward(to, connections, interfaces);
             }
+            Action::ForwardHttp3(message) => finisher.forward_http3(&message, installer, interfaces),
             Action::StopForwarding { vip, to } => finisher.connections.send(Command::StopForwarding(vip, to)),
             // `perform` handles these, and the core thread ends after `Exit`.
             Action::Install { .. }

@@ -75,6 +75,8 @@ pub(in crate::daemon) enum ToCore {
     Reload(Box<Config>),
     /// The `http` blocks of the checked nginx listen on these addresses.
     HttpSockets(Vec<SocketAddr>),
+    /// This host serves HTTP/3 on these ports of the VIPs, and may finish their connections.
+    Http3Ports(std::collections::BTreeSet<SocketAddr>),
 }
 
 /// Messages from the core thread to the background thread.

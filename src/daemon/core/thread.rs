@@ -454,6 +454,7 @@ impl Core {
                     self.decide(input).await;
                 }
             }
+            ToCore::Http3Ports(ports) => self.executor.set_http3_ports(ports),
             ToCore::HttpSockets(sockets) => self.executor.set_http_sockets(sockets),
             ToCore::Snapshot(answer) => drop(answer.send(self.snapshot())),
             ToCore::Ranking(vip, answer) => drop(answer.send(self.engine.ranking(&vip, clock::now()))),

@@ -255,6 +255,13 @@ pub enum Input {
     /// The connections of a VIP on this host, after [`Action::ShareConnections`] or [`Action::Finish`]. After the latter, there is a report
     /// at least once a second.
     Connections(Connections),
+    /// Whether clients use HTTP/3 on a VIP that this host finishes. It comes before the report of the connections. At first, none do.
+    Http3 {
+        /// The VIP.
+        vip: VipId,
+        /// A packet of such a connection has arrived lately.
+        is_active: bool,
+    },
     /// Another program removed an address of the VIP.
     AddressLost(VipId),
     /// This host has an address of the VIP that haclusterd did not add.
@@ -525,6 +532,8 @@ pub enum Action {
         /// The changes since the last message of the same node.
         connections: Connections,
     },
+    /// Forward the packets of all HTTP/3 connections that this host has not accepted itself. Without next hops, stop that.
+    ForwardHttp3(haclusterd_proto::cluster::Http3),
     /// Stop forwarding packets of the VIP to this node.
     StopForwarding {
         /// The VIP.

@@ -164,6 +164,8 @@ pub(crate) enum VipNotice {
 
     #[error("draining {count} connections, for {seconds} s at most")]
     Finishing { count: u32, seconds: u64 },
+    #[error("draining HTTP/3, for {seconds} s at most")]
+    FinishingHttp3 { seconds: u64 },
     #[error("the connections that were left were reset")]
     ConnectionsReset,
     #[error("{0} connections were lost, because this node has lost contact with the voters")]

@@ -19,6 +19,7 @@
 //! A host that finishes connections is bound to the voters like an owner: if it loses contact with their majority, the fence drops its
 //! packets within a lease.
 
+mod http3;
 mod predecessors;
 
 use super::ownership::Ownership;
@@ -32,9 +33,9 @@ use crate::text::event::VipNotice;
 use crate::time::Instant;
 use crate::time::schedule::Next;
 use crate::view::{Facts, View};
-use haclusterd_proto::cluster::{Connections, Message};
+use haclusterd_proto::cluster::{Connections, Http3, Message};
 use haclusterd_proto::control;
-use haclusterd_proto::{Incarnation, NodeId, Term, VipId};
+use haclusterd_proto::{Incarnation, Level, NodeId, Term, VipId};
 use predecessors::{Predecessors, REPORT_TIMEOUT};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -132,6 +133,9 @@ struct Finishing {
     renew_at: Instant,
     /// Number of connections that are left. `None`: not known yet.
     remaining: Option<u32>,
+    /// See [`Input::Http3`](crate::Input::Http3).
+    #[serde(skip)] // it only delays the end, as a connection that is left does
+    has_http3: bool,
     /// The owner that gets the reports, with its term and incarnation. `None`: none yet.
     reported_to: Option<(NodeId, Term, Incarnation)>,
     /// When the connections that were left were reset.
@@ -158,6 +162,7 @@ impl Finishing {
             healthy_end: now + healthy_limit,
             renew_at: now,
             remaining: None,
+            has_http3: false,
             reported_to: None,
             reset_at: None,
             reopened_at: now,
@@ -169,6 +174,27 @@ impl Finishing {
     /// When the connections that are left are reset.
     fn ends_at(&self, view: &View) -> Instant {
         idle_reset_at(view).map_or(self.ends_at, |at| self.ends_at.min(at + IDLE_TIME)).max(self.reopened_at)
+    }
+
+    /// The same in seconds from now, rounded up.
+    fn seconds_left(&self, view: &View) -> u64 {
+        self.ends_at(view).since(view.now).as_secs() + 1
+    }
+
+    /// Whether clients of HTTP/3 still need this node, and the owner can forward their packets.
+    fn drains_http3(&self, view: &View) -> bool {
+        let owner = self.reported_to.map(|(owner, ..)| owner);
+        self.has_http3 && owner.is_none_or(|owner| view.of(owner).has_level(Level::HTTP3))
+    }
+
+    /// Tells the owner that it need not forward HTTP/3 any longer.
+    fn end_http3(&mut self, vip: VipId, view: &View, outbox: &mut Outbox) {
+        if self.drains_http3(view)
+            && let Some((owner, ..)) = self.reported_to
+        {
+            outbox.send(owner, Message::Http3(Http3::over(vip)));
+        }
+        self.has_http3 = false;
     }
 }
 
@@ -300,6 +326,20 @@ impl Leftovers {
             self.predecessors.receive(from, connections, &facts.config, view, outbox);
         }
     }
+
+    /// Processes [`Message::Http3`].
+    pub(crate) fn receive_http3(
+        &mut self,
+        from: NodeId,
+        message: Http3,
+        facts: &Facts,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        if facts.is_held() {
+            self.predecessors.receive_http3(from, message, &facts.config, view, outbox);
+        }
+    }
 }
 
 /// The side of a node that has lost the VIP.
@@ -419,7 +459,9 @@ impl Leftovers {
         }
 
         let is_reset = finishing.reset_at.is_some_and(|at| now >= at + RESET_TIMEOUT);
-        let is_done = finishing.remaining == Some(0) && !conditions.expects_connections;
+        let is_done = finishing.remaining == Some(0)
+            && !conditions.expects_connections
+            && !finishing.drains_http3(view);
         if is_done || is_reset {
             return self.end_finishing(&finishing, facts, outbox, now);
         }
@@ -447,6 +489,7 @@ impl Leftovers {
             outbox.push(Action::ResetStale { vip, which: Some(which) });
         }
         if finishing.ends_at(view) <= now && finishing.reset_at.is_none() {
+            finishing.end_http3(vip, view, outbox);
             finishing.reset_at = Some(now);
             outbox.push(Action::ResetConnections { vip, until: None });
         }
@@ -538,14 +581,33 @@ impl Leftovers {
         let (State::Finishing(finishing), true) = (self.state, connections.handed_over) else { return };
         let count = connections.remaining;
         if finishing.remaining.is_none() && count > 0 {
-            let seconds = finishing.ends_at(view).since(view.now).as_secs() + 1;
+            let seconds = finishing.seconds_left(view);
             outbox.info(VipNotice::Finishing { count, seconds }.of(&facts.config.name), view.now);
         }
         self.state = State::Finishing(Finishing { remaining: Some(count), ..finishing });
+
+        let Some((owner, ..)) = finishing.reported_to else { return };
+        if finishing.drains_http3(view) && connections.complete {
+            let message = Http3 { vip: connections.vip, next_hops: connections.next_hops.clone() };
+            outbox.send(owner, Message::Http3(message));
+        }
         // Otherwise, a thousand VIPs without connections would cause a thousand messages.
-        let has_news = count > 0 || finishing.remaining.is_some();
-        if has_news && let Some((owner, ..)) = finishing.reported_to {
+        if count > 0 || finishing.remaining.is_some() {
             outbox.send(owner, Message::Connections(connections));
+        }
+    }
+
+    /// Processes [`Input::Http3`](crate::Input::Http3).
+    pub(crate) fn note_http3(&mut self, is_active: bool, facts: &Facts, view: &View, outbox: &mut Outbox) {
+        let State::Finishing(finishing) = &mut self.state else { return };
+        if !is_active {
+            return finishing.end_http3(facts.config.id, view, outbox);
+        }
+
+        finishing.has_http3 = finishing.reset_at.is_none();
+        if finishing.drains_http3(view) {
+            let seconds = finishing.seconds_left(view);
+            outbox.info(VipNotice::FinishingHttp3 { seconds }.of(&facts.config.name), view.now);
         }
     }
 
@@ -574,13 +636,19 @@ impl Leftovers {
     pub(super) fn finishing_nodes(&self, view: &View) -> Vec<control::Finishing> {
         let mut all = Vec::new();
         if let State::Finishing(finishing) = self.state {
-            all.push((view.me(), finishing.remaining));
+            all.push((view.me(), finishing.remaining, finishing.drains_http3(view)));
         }
-        all.extend(self.predecessors.finishing().map(|(node, remaining)| (node, Some(remaining))));
+        all.extend(
+            self.predecessors.finishing().map(|(node, remaining, http3)| (node, Some(remaining), http3)),
+        );
 
-        all.retain(|(_, connections)| *connections != Some(0));
+        all.retain(|(_, connections, http3)| *connections != Some(0) || *http3);
         all.into_iter()
-            .map(|(node, connections)| control::Finishing { node: view.name_of(node), connections })
+            .map(|(node, connections, http3)| control::Finishing {
+                node: view.name_of(node),
+                connections,
+                http3,
+            })
             .collect()
     }
 }

@@ -170,6 +170,11 @@ impl Running {
         self.checks.iter().flat_map(|started| started.shared.nginx.http_sockets()).collect()
     }
 
+    /// The same for HTTP/3.
+    pub(crate) fn nginx_quic_sockets(&self) -> Vec<SocketAddr> {
+        self.checks.iter().flat_map(|started| started.shared.nginx.quic_sockets()).collect()
+    }
+
     /// The sockets of this host at which an `http` check was refused. A listener there may only hold the port of a dead container.
     pub(crate) fn refused_sockets(&self) -> Vec<SocketAddr> {
         let mut sockets = Vec::new();

@@ -1,5 +1,5 @@
 //! The fence's rules for packets, as nft(8) would show them in the family netdev. IPv6 has the same ones. Each
-//! [layout](super::layout) makes its chains of them, and [`table`](super::table) has the sets.
+//! [layout](super::layout) makes its chains of them, and [`table`] has the sets.
 //!
 //! ```text
 //! chain ingress-2 {                                   (one for each interface)
@@ -15,6 +15,7 @@
 //!     @alive ip daddr @kept4 accept
 //!     @finishing ip daddr @finish4 tcp flags & syn == 0 accept    (and ICMP)
 //!     @finishing ip daddr @finish4 iifname != @outer accept       (containers, guests and VPN clients)
+//!     @finishing ip daddr @finish4 ip daddr @udp4-443 udp dport 443 accept    (if it cannot open a connection: see `http3`)
 //!     ip daddr 10.0.0.100 th dport 80 accept                      (if the host is a real server; and ICMP errors)
 //!     ip ttl 1 meta l4proto tcp drop                              (from another node: see `copies`)
 //!     fib daddr type local drop                                   (packets that the host only forwards pass)
@@ -33,6 +34,7 @@
 //!     @alive ip saddr @kept4 accept
 //!     @finishing ip saddr @finish4 tcp flags & ack == ack accept
 //!     @finishing ip saddr @finish4 oifname != @outer udp accept   (and echo replies)
+//!     @finishing ip saddr @finish4 ip saddr @udp4-443 udp sport 443 accept
 //!     ip saddr 10.0.0.100 th sport 80 accept
 //!     fib saddr type local drop                                   (in netdev, also neighbor advertisements)
 //!     ip saddr . oifname @home4 fib daddr type != local drop      (answers of a container, after NAT)
@@ -47,19 +49,20 @@
 //! Incoming ARP packets and neighbor solicitations pass: they show which other hosts use a VIP. The kernel's answers to
 //! them are dropped on their way out.
 
-use super::layout::Features;
-use super::rules::{self, ACK, AddressOffset, DESTINATION, RST, SOURCE, SYN, TCP};
+use super::layout::{Features, Host};
+use super::rules::{self, ACK, AddressOffset, DESTINATION, RST, SOURCE, SYN, TCP, UDP};
 use super::rules::{NFT_PAYLOAD_NETWORK_HEADER, NFT_PAYLOAD_TRANSPORT_HEADER, NFT_REG_1};
 use super::rules::{drop_packet, pass_packet, require_equal, require_in_set};
-use super::table::{ALIVE, FINISHING, Family, LEASED, NAME, OUTER, Set};
+use super::table::{self, ALIVE, FINISHING, Family, LEASED, NAME, OUTER, Set, SetKind};
 use super::wire::{Batch, Bytes, address_bytes};
+use super::{elements, http3};
 use crate::io::sys::sockets::Ports;
+use std::collections::BTreeMap;
 
 /// Where an ARP packet has its operation and its sender's address, in bytes.
 const ARP_OPERATION_OFFSET: u32 = 6;
 const ARP_SENDER_OFFSET: u32 = 14;
 const ARP_REQUEST: u16 = 1;
-const UDP: u8 = 17;
 
 /// A kind of packet with an address that may be fenced.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,6 +95,30 @@ pub(crate) fn add_hook_rules(batch: &mut Batch, chain: &str, kinds: &[Kind]) {
             rules::jump(list, kind.decision_chain());
         });
     }
+}
+
+/// Creates a set for each port of [`Host::http3`], with its addresses. A single set would need a key that nft cannot print.
+pub(crate) fn add_http3_sets(batch: &mut Batch, host: &Host) {
+    for family in batch.family().address_families() {
+        for (port, keys) in http3_addresses(host, family) {
+            let set = http3_set(family, port);
+            table::new_set(batch, NAME, &set, family.key(), SetKind::Growing);
+            elements::add_keys(batch, (NAME, &set), &keys);
+        }
+    }
+}
+
+/// The addresses of each port of [`Host::http3`], as keys.
+fn http3_addresses(host: &Host, family: Family) -> BTreeMap<u16, Vec<Vec<u8>>> {
+    let mut by_port: BTreeMap<u16, Vec<_>> = BTreeMap::new();
+    for socket in host.http3.iter().filter(|socket| Family::of(socket.ip()) == family) {
+        by_port.entry(socket.port()).or_default().push(address_bytes(socket.ip()));
+    }
+    by_port
+}
+
+fn http3_set(family: Family, port: u16) -> String {
+    format!("udp{}-{port}", if family == Family::V4 { 4 } else { 6 })
 }
 
 impl Kind {
@@ -238,7 +265,7 @@ impl Kind {
 
     /// Adds the rules of the decision chain that let addresses with an entry pass until it ends. For ARP, that
     /// completes the chain. Other kinds must also get [`Kind::drop_rest`].
-    pub(crate) fn fill_decision_chain(self, batch: &mut Batch, features: Features, balanced: &Ports) {
+    pub(crate) fn fill_decision_chain(self, batch: &mut Batch, features: Features, host: &Host) {
         let chain = self.decision_chain();
         self.add_rule(batch, chain, |list| {
             rules::require_running(list, LEASED);
@@ -250,12 +277,12 @@ impl Kind {
             pass_packet(list);
         });
         if features.change_packets {
-            self.add_finish_rules(batch);
+            self.add_finish_rules(batch, host);
         }
         if self == Kind::Arp {
             return self.add_rule(batch, chain, drop_packet);
         }
-        self.add_real_server_rules(batch, balanced);
+        self.add_real_server_rules(batch, &host.balanced);
         if self.side() == DESTINATION {
             // A router would answer these copies with an ICMP error, which makes a client's `connect` fail.
             self.add_rule(batch, chain, |list| {
@@ -319,7 +346,15 @@ impl Kind {
     /// for the address, and does not reset connections that it does not know, because the owner may have them.
     ///
     /// While it has the address, the kernel cannot route to the owner. So it serves the clients behind its other interfaces.
-    fn add_finish_rules(self, batch: &mut Batch) {
+    fn add_finish_rules(self, batch: &mut Batch, host: &Host) {
+        let http3_ports = http3_addresses(host, self.family());
+        let require_http3 = |list: &mut Bytes, port: u16| {
+            self.load_address(list);
+            require_in_set(list, &http3_set(self.family(), port));
+            self.require_protocol(list, UDP);
+            self.load_transport(list, self.side().port_offset(), 2);
+            require_equal(list, &port.to_be_bytes());
+        };
         let mut pass_if = |condition: &dyn Fn(&mut Bytes)| {
             self.add_rule(batch, self.decision_chain(), |list| {
                 self.require_finishing(list);
@@ -333,6 +368,14 @@ impl Kind {
                 // For example "packet too big", without which a connection can hang.
                 pass_if(&|list| self.require_protocol(list, family.icmp().0));
                 pass_if(&|list| self.require_inner_interface(list));
+                for port in http3_ports.into_keys() {
+                    for header in http3::CONTINUATIONS {
+                        pass_if(&|list| {
+                            require_http3(list, port);
+                            header.require(list);
+                        });
+                    }
+                }
             }
             // All packets of a connection have ACK, and so does a reset by this host's programs.
             Kind::Out(family) => {
@@ -346,6 +389,9 @@ impl Kind {
                     self.require_inner_interface(list);
                     self.require_icmp(list, echo_reply);
                 });
+                for port in http3_ports.into_keys() {
+                    pass_if(&|list| require_http3(list, port));
+                }
             }
             // The host must still ask for its clients' hardware addresses, but not in the name of the VIP.
             Kind::Arp => pass_if(&|list| {
@@ -376,7 +422,7 @@ impl Kind {
                 rules::require_different(list, &[icmp]);
                 // Port 0 stands for all ports.
                 if socket.port() != 0 {
-                    self.load_transport(list, if self.side() == SOURCE { 0 } else { 2 }, 2);
+                    self.load_transport(list, self.side().port_offset(), 2);
                     require_equal(list, &socket.port().to_be_bytes());
                 }
             });

@@ -7,7 +7,7 @@ use super::socket::{Refusal, Socket};
 use super::table::{self, Family, NAME, Set};
 use super::wire::{self, Batch, Bytes, NLM_F_CREATE, TableFamily, address_bytes};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 // The kernel's names and numbers, from linux/netfilter/nf_tables.h.
@@ -39,6 +39,50 @@ pub(crate) fn add_to_table(batch: &mut Batch, set: (&str, &str), addrs: &[(IpAdd
             part.iter().for_each(|(addr, timeout)| add_element(list, &address_bytes(*addr), Some(*timeout)));
         });
     }
+}
+
+/// Adds elements without a timeout to a set of any table. `set`: names of the table and of the set.
+pub(crate) fn add_keys(batch: &mut Batch, set: (&str, &str), keys: &[Vec<u8>]) {
+    add_key_messages(batch, NFT_MSG_NEWSETELEM, set, keys);
+}
+
+/// Removes elements that such a set has.
+pub(crate) fn delete_keys(batch: &mut Batch, set: (&str, &str), keys: &[Vec<u8>]) {
+    add_key_messages(batch, NFT_MSG_DELSETELEM, set, keys);
+}
+
+/// Removes elements that such a set may have.
+pub(crate) fn remove_keys(batch: &mut Batch, set: (&str, &str), keys: &[Vec<u8>]) {
+    add_keys(batch, set, keys);
+    delete_keys(batch, set, keys);
+}
+
+fn add_key_messages(batch: &mut Batch, kind: u8, set: (&str, &str), keys: &[Vec<u8>]) {
+    for part in keys.chunks(MAX_ADDRESSES_PER_MESSAGE) {
+        add_message(batch, kind, set, |list| part.iter().for_each(|key| add_element(list, key, None)));
+    }
+}
+
+/// Removes all elements of such a set.
+pub(crate) fn clear(batch: &mut Batch, set: (&str, &str)) {
+    batch.add(NFT_MSG_DELSETELEM, 0, "empty an nftables set", |message| {
+        message.text(NFTA_SET_ELEM_LIST_TABLE, set.0).text(NFTA_SET_ELEM_LIST_SET, set.1);
+    });
+}
+
+/// An address and a port as the key of an element. Each part is padded to 4 bytes.
+pub(crate) fn socket_key(socket: SocketAddr) -> Vec<u8> {
+    [&address_bytes(socket.ip())[..], &socket.port().to_be_bytes(), &[0; 2]].concat()
+}
+
+/// The opposite of [`socket_key`].
+pub(crate) fn socket_of(key: &[u8]) -> Option<SocketAddr> {
+    let (address, [high, low, _, _]) = key.split_last_chunk()?;
+    let ip = match <[u8; 4]>::try_from(address) {
+        Ok(ipv4) => IpAddr::from(ipv4),
+        Err(_) => IpAddr::from(<[u8; 16]>::try_from(address).ok()?),
+    };
+    Some(SocketAddr::new(ip, u16::from_be_bytes([*high, *low])))
 }
 
 /// Adds addresses to a set, without a timeout.
@@ -162,15 +206,12 @@ pub(crate) fn time_of_timer(elements: &Elements) -> Option<Duration> {
 /// Replaces the elements of [`table::OUTER`]. `devices`: index and name of each interface.
 pub(crate) fn set_outer(batch: &mut Batch, devices: &BTreeMap<u32, String>) {
     batch.in_each_table(|batch| {
-        batch.add(NFT_MSG_DELSETELEM, 0, "empty an nftables set", |message| {
-            message.text(NFTA_SET_ELEM_LIST_TABLE, NAME).text(NFTA_SET_ELEM_LIST_SET, table::OUTER);
-        });
-        for name in devices.values() {
-            let key = interface_key(name);
-            add_message(batch, NFT_MSG_NEWSETELEM, (NAME, table::OUTER), |list| {
-                add_element(list, &key, None)
-            });
-        }
+        clear(batch, (NAME, table::OUTER));
+        add_keys(
+            batch,
+            (NAME, table::OUTER),
+            &Vec::from_iter(devices.values().map(|name| interface_key(name))),
+        );
     });
 }
 

@@ -26,6 +26,7 @@ mod chains;
 pub(super) mod elements;
 mod error;
 mod extras;
+pub(super) mod http3;
 pub(super) mod layout;
 mod left_open;
 pub mod others;
@@ -54,13 +55,14 @@ use crate::io::sys::netlink::LOOPBACK;
 use crate::io::sys::sockets::Ports;
 use extras::Extras;
 use haclusterd_proto::MacAddr;
+use http3::Http3Table;
 use layout::Features;
 use packet_copies::Copier;
 use renewal::Renewal;
 use rustix::io::Errno;
 use socket::{Refusal, Socket};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use table::Set;
 use wanted::{Access, Request, Wanted};
@@ -111,6 +113,7 @@ pub struct Fence {
     wanted: Wanted,
     writer: Writer,
     copier: Copier,
+    http3: Http3Table,
     /// The features with which the fence has started.
     first_features: Features,
 }
@@ -147,6 +150,7 @@ impl Fence {
             wanted: Wanted::default(),
             writer: Writer::new(socket, features, leases),
             copier: Copier::default(),
+            http3: Http3Table::default(),
             first_features: features,
         };
         fence.record(keep, Request::OwnEnd)?;
@@ -258,6 +262,17 @@ impl Fence {
         self.writer.rebuild(&mut self.wanted)
     }
 
+    /// Says on which ports of the VIPs this host serves HTTP/3. While it finishes their connections, those packets pass too.
+    pub fn set_http3(&mut self, ports: BTreeSet<SocketAddr>) -> Result<(), FenceError> {
+        if let Err(error) = self.http3.set_ports(&ports) {
+            tracing::warn!("a planned move ends the connections of HTTP/3: {error}");
+            return Ok(());
+        }
+
+        self.wanted.host.http3 = ports;
+        self.writer.rebuild(&mut self.wanted)
+    }
+
     /// Uses these features from now on.
     fn set_extras(&mut self, extras: Extras) -> Result<(), FenceError> {
         extras.lacks().iter().for_each(|lack| tracing::warn!("{lack}"));
@@ -328,7 +343,7 @@ impl Fence {
         let end = clock::now() + AWAIT_TTL;
         let ends: Vec<_> =
             addrs.iter().map(|addr| (*addr, end.max(self.wanted.awaited_until(addr)))).collect();
-        self.hold_resets(&ends)
+        self.hold_resets(&ends).and(self.http3.expect(addrs))
     }
 
     /// Like [`Fence::expect_connections`], but each address has its own end, which replaces an earlier one.

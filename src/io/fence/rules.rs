@@ -117,6 +117,7 @@ pub(crate) const IPV4: u16 = 0x0800;
 pub(crate) const IPV6: u16 = 0x86dd;
 /// Protocol numbers.
 pub(crate) const ICMP: u8 = 1;
+pub(crate) const UDP: u8 = 17;
 pub(crate) const ICMPV6: u8 = 58;
 /// Where the TCP header has its flags, in bytes from its start.
 pub(crate) const FLAGS_OFFSET: u32 = 13;
@@ -134,7 +135,30 @@ pub(crate) const DESTINATION: AddressOffset = AddressOffset { ipv4: 16, ipv6: 24
 impl AddressOffset {
     /// Loads the address of a packet of this family.
     pub(crate) fn load(self, list: &mut Bytes, family: Family) {
-        load(list, if family == Family::V4 { self.ipv4 } else { self.ipv6 }, family.length());
+        load(list, self.of(family), family.length());
+    }
+
+    /// Loads the address behind this many bytes that are loaded already.
+    pub(crate) fn load_behind(self, list: &mut Bytes, family: Family, loaded: u32) {
+        let register = NFT_REG32_00 + loaded / 4;
+        load_payload(list, register, NFT_PAYLOAD_NETWORK_HEADER, self.of(family), family.length());
+    }
+
+    /// Loads the address, followed by its port. Ends the rule for packets of another protocol.
+    pub(crate) fn load_with_port(self, list: &mut Bytes, family: Family, protocol: u8) {
+        require_protocol(list, protocol);
+        self.load(list, family);
+        let register = NFT_REG32_00 + family.length() / 4;
+        load_payload(list, register, NFT_PAYLOAD_TRANSPORT_HEADER, self.port_offset(), 2);
+    }
+
+    /// Where the port of this side is, in bytes from the start of the transport header.
+    pub(crate) fn port_offset(self) -> u32 {
+        if self == SOURCE { 0 } else { 2 }
+    }
+
+    fn of(self, family: Family) -> u32 {
+        if family == Family::V4 { self.ipv4 } else { self.ipv6 }
     }
 }
 
@@ -217,12 +241,9 @@ pub(crate) fn load_source_and_exit(list: &mut Bytes, family: Family) {
     load_meta_into(list, NFT_REG32_00 + family.length() / 4, NFT_META_OIFNAME);
 }
 
-/// Loads a TCP packet's destination address, followed by its destination port. Ends the rule for other packets.
-pub(crate) fn load_destination_and_port(list: &mut Bytes, family: Family) {
+pub(crate) fn require_protocol(list: &mut Bytes, protocol: u8) {
     load_meta(list, NFT_META_L4PROTO);
-    require_equal(list, &[TCP]);
-    DESTINATION.load(list, family);
-    load_payload(list, NFT_REG32_00 + family.length() / 4, NFT_PAYLOAD_TRANSPORT_HEADER, 2, 2);
+    require_equal(list, &[protocol]);
 }
 
 /// Matches packets whose source or destination address belongs to this host.
@@ -264,8 +285,7 @@ pub(crate) fn require_flags(list: &mut Bytes, among: u8, set: u8) {
 
 /// Loads these flags of a TCP packet. Ends the rule for other packets.
 fn load_flags(list: &mut Bytes, among: u8) {
-    load_meta(list, NFT_META_L4PROTO);
-    require_equal(list, &[TCP]);
+    require_protocol(list, TCP);
     load_payload(list, NFT_REG_1, NFT_PAYLOAD_TRANSPORT_HEADER, FLAGS_OFFSET, 1);
     change_bits(list, NFT_REG_1, &[among], &[0]);
 }
@@ -342,23 +362,30 @@ pub(crate) fn require_running(list: &mut Bytes, timer: &str) {
 pub(crate) fn restart_timer(list: &mut Bytes, timer: &str, timeout: Duration, longest: Duration) {
     for (operation, timeout) in [(NFT_DYNSET_OP_ADD, longest), (NFT_DYNSET_OP_UPDATE, timeout)] {
         load_timer_key(list);
-        expression(list, "dynset", |dynset| {
-            dynset
-                .text(NFTA_DYNSET_SET_NAME, timer)
-                .number(NFTA_DYNSET_OP, operation)
-                .number(NFTA_DYNSET_SREG_KEY, NFT_REG_1);
-            dynset.long(NFTA_DYNSET_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
-        });
+        change_set(list, timer, operation, Some(timeout));
     }
 }
 
 /// Adds the loaded value to a set of the kind [`FilledByRules`](super::table::SetKind::FilledByRules). Ends the rule if that is full.
 pub(crate) fn add_to_set(list: &mut Bytes, set: &str) {
+    change_set(list, set, NFT_DYNSET_OP_ADD, None);
+}
+
+/// Keeps the loaded value in a set of the kind [`UpdatedByRules`](super::table::SetKind::UpdatedByRules) for this time. Ends the rule if
+/// the value is new and the set is full.
+pub(crate) fn update_set(list: &mut Bytes, set: &str, timeout: Duration) {
+    change_set(list, set, NFT_DYNSET_OP_UPDATE, Some(timeout));
+}
+
+fn change_set(list: &mut Bytes, set: &str, operation: u32, timeout: Option<Duration>) {
     expression(list, "dynset", |dynset| {
         dynset
             .text(NFTA_DYNSET_SET_NAME, set)
-            .number(NFTA_DYNSET_OP, NFT_DYNSET_OP_ADD)
+            .number(NFTA_DYNSET_OP, operation)
             .number(NFTA_DYNSET_SREG_KEY, NFT_REG_1);
+        if let Some(timeout) = timeout {
+            dynset.long(NFTA_DYNSET_TIMEOUT, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+        }
     });
 }
 

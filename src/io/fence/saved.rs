@@ -25,6 +25,8 @@ pub(crate) const TIMER_KEY: [u8; 4] = 1_u32.to_ne_bytes();
 /// The kernel refuses a saved ruleset that names an existing owned table. nft prints the name without quotes, so the
 /// saved table lacks the space at the end.
 pub(crate) const OWNED_FORWARDING_TABLE: &str = "haclusterd-forward-owned ";
+/// The same for the table for HTTP/3.
+pub(crate) const OWNED_HTTP3_TABLE: &str = "haclusterd-http3 ";
 
 /// nft's user data with the byte orders of a set's keys and values. Without them, nft 1.1 aborts if a file uses the set.
 pub(crate) fn byte_orders(key_type: u32) -> Vec<u8> {

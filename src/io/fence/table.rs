@@ -287,6 +287,8 @@ pub(crate) enum SetKind {
     Growing,
     /// At most this many elements, which rules add.
     FilledByRules(u32),
+    /// The same, but the elements time out.
+    UpdatedByRules(u32),
     /// One element, which times out. The timer *runs* while it is there. Rules can restart it,
     /// but a saved ruleset cannot: see [`saved::TIMER_KEY`].
     Timer,
@@ -315,7 +317,7 @@ pub(crate) fn new_set(
         SetKind::TimesOut => NFT_SET_TIMEOUT,
         SetKind::Fixed(_) | SetKind::Growing => 0,
         SetKind::FilledByRules(_) => NFT_SET_EVAL,
-        SetKind::Timer => NFT_SET_TIMEOUT | NFT_SET_EVAL,
+        SetKind::Timer | SetKind::UpdatedByRules(_) => NFT_SET_TIMEOUT | NFT_SET_EVAL,
         SetKind::Map(..) => NFT_SET_MAP,
     };
     batch.add(NFT_MSG_NEWSET, NLM_F_CREATE, "create an nftables set", |set| {
@@ -333,7 +335,9 @@ pub(crate) fn new_set(
         };
         match kind {
             SetKind::TimesOut | SetKind::Growing => {}
-            SetKind::Fixed(size) | SetKind::FilledByRules(size) => limit(size),
+            SetKind::Fixed(size) | SetKind::FilledByRules(size) | SetKind::UpdatedByRules(size) => {
+                limit(size)
+            }
             SetKind::Timer => limit(MAX_TIMER_ELEMENTS),
             SetKind::Map(value_type, length) => {
                 set.number(NFTA_SET_DATA_TYPE, value_type).number(NFTA_SET_DATA_LEN, length);

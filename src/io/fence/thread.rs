@@ -23,7 +23,7 @@ use crate::io::sys::sockets::Ports;
 use crate::io::sys::{clock, realtime};
 use haclusterd_proto::MacAddr;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
@@ -296,6 +296,16 @@ impl FenceThread {
     /// See [`Fence::set_balanced`].
     pub(crate) fn set_balanced(&self, ports: Ports) {
         self.queue(None, |fence| fence.set_balanced(ports));
+    }
+
+    /// See [`Fence::set_http3`].
+    pub(crate) fn set_http3(&self, ports: BTreeSet<SocketAddr>) {
+        self.queue(None, |fence| fence.set_http3(ports));
+    }
+
+    /// Sends the HTTP/3 packets of other hosts' connections to each address to its previous owner. `None`: no longer.
+    pub(crate) fn forward_http3(&self, hops: Vec<(IpAddr, Option<IpAddr>)>) {
+        self.queue(None, move |fence| fence.http3.forward(&hops));
     }
 
     /// Lets these addresses take no new connections, shortly before they are closed.

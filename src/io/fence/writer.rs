@@ -8,7 +8,7 @@ use super::socket::{Refusal, Socket};
 use super::table::{self, Family, LEASED, NAME, Set};
 use super::wanted::{Access, Wanted};
 use super::wire::Batch;
-use super::{AWAIT_TTL, FenceError, MAX_ATTEMPTS, elements, present, remaining};
+use super::{AWAIT_TTL, FenceError, MAX_ATTEMPTS, chains, elements, present, remaining};
 use crate::engine::time::Instant;
 use crate::io::sys::clock;
 use crate::io::sys::netlink::LOOPBACK;
@@ -288,6 +288,7 @@ impl Writer {
             let loopback = socket.device(LOOPBACK).unwrap_or_default();
             batch.in_each_table(|batch| {
                 table::create(batch);
+                chains::add_http3_sets(batch, &wanted.host);
                 renewal::add_chain(batch, renewals);
                 layout.tables().add_renewals_chain(batch, &loopback);
                 layout.tables().add_chains(batch, self.features, &wanted.host);

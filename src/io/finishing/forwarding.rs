@@ -33,7 +33,7 @@ use crate::io::fence::wire::{Batch, Bytes, address_bytes};
 use crate::io::fence::{FenceError, Layout, present, saved, socket};
 use haclusterd_proto::cluster::Connection;
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 /// Maximum number of connections in one transaction. It takes the kernel some hundred microseconds, in which the fence
 /// cannot be renewed.
@@ -185,12 +185,9 @@ fn put(batch: &mut Batch, name: &str, connections: &[(Connection, IpAddr)], add:
     }
 }
 
-/// The connection's key in the map. Each part is padded to four bytes.
+/// The connection's key in the map.
 fn key(connection: &Connection) -> Vec<u8> {
-    let part = |socket: SocketAddr| {
-        [&address_bytes(socket.ip())[..], &socket.port().to_be_bytes(), &[0, 0]].concat()
-    };
-    [part(connection.client), part(connection.server)].concat()
+    [connection.client, connection.server].map(elements::socket_key).concat()
 }
 
 fn add_rules(batch: &mut Batch, layout: Layout, name: &str, chain: &str, device: &str) {
@@ -209,8 +206,7 @@ fn add_rules(batch: &mut Batch, layout: Layout, name: &str, chain: &str, device:
         }
         rules::add_rule(batch, name, chain, |list| {
             layout.tables().require_arrival(list, family, device);
-            rules::load_meta(list, rules::NFT_META_L4PROTO);
-            rules::require_equal(list, &[TCP]);
+            rules::require_protocol(list, TCP);
             require_forwardable(list, family);
             forward(list, layout, family);
         });

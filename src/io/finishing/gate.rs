@@ -18,9 +18,9 @@
 //! The rules drop the packet, so a guest repeats it, and then reaches the owner. They come before NAT, which may lead to a container. Packets
 //! pass once the address has left this host.
 
-use crate::io::fence::elements::{self, NFT_MSG_NEWSETELEM};
+use crate::io::fence::elements;
 use crate::io::fence::plain;
-use crate::io::fence::rules::{self, ACK, DESTINATION, SYN};
+use crate::io::fence::rules::{self, ACK, DESTINATION, SYN, TCP};
 use crate::io::fence::socket::Socket;
 use crate::io::fence::table::{self, Family, Hook, SetKind};
 use crate::io::fence::wire::{Batch, address_bytes};
@@ -40,7 +40,6 @@ const OUTPUT: Hook = Hook { name: "output", number: 3, priority: -900, step: STE
 
 /// Maximum number of refusals that the kernel notes for each family, until they are read.
 const MAX_REFUSED: u32 = 256;
-const MAX_ELEMENTS_PER_MESSAGE: usize = 512;
 
 /// The addresses that this host drains, each with the ports that stay open.
 pub(super) type OpenPorts = BTreeMap<IpAddr, BTreeSet<u16>>;
@@ -91,7 +90,7 @@ impl Gate {
         let mut is_lost = false;
         for family in families(written) {
             match elements::keys(socket, family.into(), (NAME, REFUSED)) {
-                Ok(keys) => refused.extend(keys.iter().filter_map(|key| socket_of(key))),
+                Ok(keys) => refused.extend(keys.iter().filter_map(|key| elements::socket_of(key))),
                 Err(_) => is_lost = true,
             }
         }
@@ -122,15 +121,10 @@ fn add_table(batch: &mut Batch, family: Family, ports: &OpenPorts) {
     let (mut closed, mut open) = (Vec::new(), Vec::new());
     for (addr, ports) in ports.iter().filter(|(addr, _)| Family::of(**addr) == family) {
         closed.push(address_bytes(*addr));
-        open.extend(ports.iter().map(|port| key_of(SocketAddr::new(*addr, *port))));
+        open.extend(ports.iter().map(|port| elements::socket_key(SocketAddr::new(*addr, *port))));
     }
-    for (set, keys) in [(CLOSED, closed), (OPEN, open)] {
-        for part in keys.chunks(MAX_ELEMENTS_PER_MESSAGE) {
-            elements::add_message(batch, NFT_MSG_NEWSETELEM, (NAME, set), |list| {
-                part.iter().for_each(|key| elements::add_element(list, key, None));
-            });
-        }
-    }
+    elements::add_keys(batch, (NAME, CLOSED), &closed);
+    elements::add_keys(batch, (NAME, OPEN), &open);
 
     add_opening_chain(batch, family);
     for hook in [OUTPUT, plain::PREROUTING] {
@@ -154,31 +148,17 @@ fn add_opening_chain(batch: &mut Batch, family: Family) {
         rules::leave_chain(list);
     });
     rules::add_rule(batch, NAME, OPENING, |list| {
-        rules::load_destination_and_port(list, family);
+        DESTINATION.load_with_port(list, family, TCP);
         rules::require_in_set(list, OPEN);
         rules::leave_chain(list);
     });
     // A full set ends its rule, so the packet is dropped by another one.
     rules::add_rule(batch, NAME, OPENING, |list| {
-        rules::load_destination_and_port(list, family);
+        DESTINATION.load_with_port(list, family, TCP);
         rules::add_to_set(list, REFUSED);
     });
     rules::add_rule(batch, NAME, OPENING, |list| {
         plain::require_current(list);
         rules::drop_packet(list);
     });
-}
-
-/// Each part of a key is padded to 4 bytes.
-fn key_of(socket: SocketAddr) -> Vec<u8> {
-    [&address_bytes(socket.ip())[..], &socket.port().to_be_bytes(), &[0; 2]].concat()
-}
-
-fn socket_of(key: &[u8]) -> Option<SocketAddr> {
-    let (address, [high, low, _, _]) = key.split_last_chunk()?;
-    let ip = match <[u8; 4]>::try_from(address) {
-        Ok(ipv4) => IpAddr::from(ipv4),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(address).ok()?),
-    };
-    Some(SocketAddr::new(ip, u16::from_be_bytes([*high, *low])))
 }

@@ -7,6 +7,7 @@ mod forwarder;
 pub mod forwarding;
 mod gate;
 mod hangs;
+pub(crate) mod http3;
 pub mod import;
 mod loopback_arp;
 mod own;

@@ -35,7 +35,7 @@ impl FinishPorts {
     }
 
     /// `of_nginx`: where the `http` blocks of the checked nginx listen.
-    fn includes(&self, server: SocketAddr, of_nginx: &[SocketAddr]) -> bool {
+    pub(super) fn includes(&self, server: SocketAddr, of_nginx: &[SocketAddr]) -> bool {
         let Some(rule) = self.by_address.get(&server.ip()) else { return false };
         rule.ports.contains(&server.port())
             || rule.is_default && of_nginx.iter().any(|socket| Listener::at(*socket).may_accept(server))

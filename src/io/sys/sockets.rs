@@ -1,4 +1,4 @@
-//! Lists this host's TCP connections and resets them (linux/sock_diag.h, linux/inet_diag.h).
+//! Lists this host's listeners and TCP connections, and resets the latter (linux/sock_diag.h, linux/inet_diag.h).
 
 use super::netlink::attributes::{Bytes, attribute, octets};
 use super::netlink::blocking::{BlockingSocket, NETLINK_SOCK_DIAG, NLM_F_ACK, NLM_F_DUMP};
@@ -6,8 +6,8 @@ use haclusterd_proto::cluster::Connection;
 use netlink_packet_core::{Emitable, Parseable};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, InetResponseHeader, StateFlags};
 use netlink_packet_sock_diag::{
-    IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED, TCP_FIN_WAIT2,
-    TCP_LISTEN, TCP_SYN_RECV, TCP_SYN_SENT,
+    IPPROTO_TCP, IPPROTO_UDP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_CLOSE_WAIT, TCP_ESTABLISHED,
+    TCP_FIN_WAIT2, TCP_LISTEN, TCP_SYN_RECV, TCP_SYN_SENT,
 };
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -87,7 +87,7 @@ pub(in crate::io) fn unused(mut addrs: BTreeSet<IpAddr>, max: usize) -> io::Resu
     Ok(addrs)
 }
 
-/// A socket that listens for TCP connections.
+/// A socket that listens for connections or datagrams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::io) struct Listener {
     pub address: SocketAddr,
@@ -120,24 +120,42 @@ impl Listener {
     }
 }
 
-/// The sockets on which programs listen.
+/// The sockets on which programs listen for TCP.
 pub(in crate::io) fn listening() -> io::Result<Vec<Listener>> {
     let mut found = Vec::new();
     dump_with(StateFlags::LISTEN, 0, &[], |answer, bytes| {
-        let is_ipv6_only =
-            bytes.get(HEADER_LENGTH..).and_then(|rest| attribute(rest, INET_DIAG_SKV6ONLY)) == Some(&[1]);
-        let (waiting, backlog) = (answer.recv_queue, answer.send_queue);
-        let listener = |address| Listener {
-            address,
-            inode: answer.inode,
-            waiting,
-            is_full: waiting > backlog,
-            is_ipv6_only,
-        };
-        found.extend(connection(answer).map(|socket| listener(socket.server)));
+        found.extend(listener(answer, bytes));
         ControlFlow::Continue(())
     })?;
     Ok(found)
+}
+
+/// The UDP sockets that accept datagrams from anybody.
+pub(in crate::io) fn udp_listeners() -> io::Result<Vec<Listener>> {
+    let (mut socket, mut found) = (BlockingSocket::open(NETLINK_SOCK_DIAG)?, Vec::new());
+    for family in [libc::AF_INET as u8, libc::AF_INET6 as u8] {
+        // An `inet_diag_req_v2` without an ID.
+        let request =
+            [&[family, IPPROTO_UDP, 0, 0][..], &StateFlags::CLOSE.bits().to_ne_bytes(), &[0; 48]].concat();
+        socket.request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, &request, |bytes| {
+            found.extend(InetResponseHeader::parse(bytes).ok().and_then(|answer| listener(&answer, bytes)));
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(found)
+}
+
+/// `bytes`: the whole answer.
+fn listener(answer: &InetResponseHeader, bytes: &[u8]) -> Option<Listener> {
+    let ipv6_only = bytes.get(HEADER_LENGTH..).and_then(|rest| attribute(rest, INET_DIAG_SKV6ONLY));
+    let (waiting, backlog) = (answer.recv_queue, answer.send_queue);
+    Some(Listener {
+        address: connection(answer)?.server,
+        inode: answer.inode,
+        waiting,
+        is_full: waiting > backlog,
+        is_ipv6_only: ipv6_only == Some(&[1]),
+    })
 }
 
 /// Resets connections of clients with these addresses, but at most `max`: both ends get an error. Takes the kernel about 30 µs for each.

@@ -111,6 +111,13 @@ impl Names {
             Input::Connections(report) => {
                 format!("{}: {} connections left to drain", self.vip(report.vip), report.remaining)
             }
+            Input::Http3 { vip, is_active } => {
+                format!(
+                    "{}: {} use HTTP/3",
+                    self.vip(*vip),
+                    if *is_active { "clients" } else { "no clients" }
+                )
+            }
             Input::Silenced(all) => {
                 let names: Vec<String> = all.iter().map(|vip| self.vip(*vip)).collect();
                 format!("{}: not removed, but the fence drops its packets", names.join(", "))
@@ -312,6 +319,10 @@ impl Names {
                 let text = format!("forward {} connections of {vip} to {to}", connections.remaining);
                 (Some(connections.vip), true, text)
             }
+            Action::ForwardHttp3(message) => {
+                let verb = if message.next_hops.is_empty() { "stop forwarding" } else { "forward" };
+                (Some(message.vip), false, format!("{verb} HTTP/3 of {}", self.vip(message.vip)))
+            }
             Action::StopForwarding { vip, to } => {
                 let text = format!("stop forwarding connections of {} to {}", self.vip(*vip), self.node(*to));
                 (Some(*vip), false, text)
@@ -398,6 +409,7 @@ fn message_kind(message: &Message) -> &'static str {
         Message::Answer(_) => "answer",
         Message::Freed(_) => "freed",
         Message::Overrule(..) => "overrule",
+        Message::Http3(_) => "draining of HTTP/3",
         Message::Kept(_) => "kept connections",
         Message::Unanswered(_) => "unanswered test",
         Message::Ports(_) => "ports",

@@ -1,6 +1,7 @@
 //! The earlier owners of a VIP, as its owner sees them. It forwards the connections that they report. While a report may still come,
 //! it resets no connection that it does not know.
 
+use super::http3::Http3Forwarding;
 use crate::election::peers::Peer;
 use crate::interface::{Action, VipConfig};
 use crate::outbox::Outbox;
@@ -8,7 +9,7 @@ use crate::reach::VipPorts;
 use crate::time::Instant;
 use crate::view::View;
 use crate::vip::ownership::Ownership;
-use haclusterd_proto::cluster::Connections;
+use haclusterd_proto::cluster::{Connections, Http3};
 use haclusterd_proto::{Incarnation, NodeId, VipId};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -28,6 +29,8 @@ pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) struct Predecessors {
     /// The nodes that finish connections.
     forwarding: BTreeMap<NodeId, Forwarding>,
+    #[serde(skip)] // no decision depends on it
+    http3: Http3Forwarding,
     /// The nodes that may return and finish connections.
     #[serde(skip)] // only resets depend on it
     expected: BTreeMap<NodeId, Expected>,
@@ -62,11 +65,16 @@ struct Expected {
 impl Predecessors {
     pub(crate) fn is_forwarding_to(&self, node: NodeId) -> bool {
         self.forwarding.get(&node).is_some_and(|forwarding| forwarding.remaining > 0)
+            || self.http3.receiver() == Some(node)
     }
 
-    /// The nodes that have reported connections, each with their number.
-    pub(crate) fn finishing(&self) -> impl Iterator<Item = (NodeId, u32)> {
-        self.forwarding.iter().map(|(node, forwarding)| (*node, forwarding.remaining))
+    /// The nodes that have reported connections, each with their number, and whether it finishes HTTP/3.
+    pub(crate) fn finishing(&self) -> impl Iterator<Item = (NodeId, u32, bool)> {
+        let receiver = self.http3.receiver();
+        let unlisted = receiver.filter(|node| !self.forwarding.contains_key(node)).map(|node| (node, 0));
+
+        let listed = self.forwarding.iter().map(|(node, forwarding)| (*node, forwarding.remaining));
+        listed.chain(unlisted).map(move |(node, remaining)| (node, remaining, receiver == Some(node)))
     }
 
     /// Until when this host resets no unknown connections. A challenge would have no effect before.
@@ -101,6 +109,7 @@ impl Predecessors {
     ) {
         self.held_until = Instant::default();
         let (lease, last_owner) = (view.election.timers.lease, ownership.last_owner());
+        self.http3.begin(config.id, last_owner.map(|(node, _)| node), outbox);
         for (node, end) in ownership.earlier_owners() {
             let peer = view.of(node);
             // This node may only have got its adverts through a voter, or rarely.
@@ -150,9 +159,7 @@ impl Predecessors {
             return;
         }
 
-        // A pause of that node must cost no connection, unless it ends an owner's connections too.
-        let longest_pause = view.election.timers.lease.max(config.reset_delay + REPORT_INTERVAL);
-        let timeout = if remaining == 0 { REPORT_TIMEOUT } else { REPORT_TIMEOUT.max(longest_pause) };
+        let timeout = if remaining == 0 { REPORT_TIMEOUT } else { patience(config, view) };
         self.forwarding.insert(from, Forwarding { remaining, list, ends_at: view.now + timeout });
         self.expected.remove(&from);
 
@@ -160,6 +167,18 @@ impl Predecessors {
             self.await_list(config.id, view.now, outbox);
         }
         outbox.push(Action::Forward { to: from, connections: report });
+    }
+
+    /// Processes the message of a node that finishes HTTP/3.
+    pub(crate) fn receive_http3(
+        &mut self,
+        from: NodeId,
+        message: Http3,
+        config: &VipConfig,
+        view: &View,
+        outbox: &mut Outbox,
+    ) {
+        self.http3.receive(from, message, view.now + patience(config, view), outbox);
     }
 
     /// Gives up on the nodes that no longer report or cannot return, and holds resets back for the others.
@@ -171,6 +190,9 @@ impl Predecessors {
             }
             now < forwarding.ends_at
         });
+        if self.http3.ends_at().is_some_and(|at| at <= now || !is_owner) {
+            self.http3.stop(vip, outbox);
+        }
         self.expected.retain(|node, it| now < it.until && incarnation_of(*node, view) == it.incarnation);
 
         let until = self.expected_until();
@@ -184,6 +206,7 @@ impl Predecessors {
 
     /// Called when the VIP is removed from the configuration.
     pub(crate) fn forget(&mut self, vip: VipId, outbox: &mut Outbox) {
+        self.http3.stop(vip, outbox);
         for to in std::mem::take(&mut self.forwarding).into_keys() {
             outbox.push(Action::StopForwarding { vip, to });
         }
@@ -191,8 +214,14 @@ impl Predecessors {
 
     /// When forwarding to a node ends.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.forwarding.values().map(|forwarding| forwarding.ends_at).min()
+        self.forwarding.values().map(|forwarding| forwarding.ends_at).chain(self.http3.ends_at()).min()
     }
+}
+
+/// How long packets are forwarded after a node's last report. A pause of that node must cost no connection, unless it ends an owner's
+/// connections too.
+fn patience(config: &VipConfig, view: &View) -> Duration {
+    REPORT_TIMEOUT.max(view.election.timers.lease).max(config.reset_delay + REPORT_INTERVAL)
 }
 
 fn incarnation_of(node: NodeId, view: &View) -> Option<Incarnation> {

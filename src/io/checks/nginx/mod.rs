@@ -82,6 +82,8 @@ pub(crate) struct Shared {
     is_cleared: AtomicBool,
     /// Where the `http` block listens, by the last configuration that could be read. An nginx that stops still has its connections.
     http_sockets: Mutex<Vec<SocketAddr>>,
+    /// The same for HTTP/3.
+    quic_sockets: Mutex<Vec<SocketAddr>>,
     sites: Mutex<SiteFacts>,
     /// Those from which the plan was made.
     files: Mutex<Option<files::Files>>,
@@ -100,6 +102,10 @@ impl Shared {
 
     pub(super) fn http_sockets(&self) -> Vec<SocketAddr> {
         locked(&self.http_sockets).clone()
+    }
+
+    pub(super) fn quic_sockets(&self) -> Vec<SocketAddr> {
+        locked(&self.quic_sockets).clone()
     }
 }
 

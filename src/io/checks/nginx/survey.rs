@@ -98,6 +98,7 @@ impl Survey {
             }
             Configuration::Read { info, command, at } => {
                 locked(&self.shared.http_sockets).clone_from(&info.http_sockets);
+                locked(&self.shared.quic_sockets).clone_from(&info.quic_sockets);
                 // The files and ports of a container are not those of this host.
                 if master.place >= Place::Container {
                     *facts = SiteFacts { progress: Progress::Impossible, ..SiteFacts::default() };

@@ -138,7 +138,7 @@ impl Tables for Ip {
 
 fn add_arp_chains(batch: &mut Batch, features: Features, host: &Host) {
     table::new_plain_chain(batch, Kind::Arp.decision_chain());
-    Kind::Arp.fill_decision_chain(batch, features, &host.balanced);
+    Kind::Arp.fill_decision_chain(batch, features, host);
     new_outgoing_chain(batch, &ARP_OUTPUT);
     chains::add_hook_rules(batch, ARP_OUTPUT.name, &[Kind::Arp]);
 }
@@ -147,7 +147,7 @@ fn add_ip_chains(batch: &mut Batch, family: Family, features: Features, host: &H
     new_bridged_chain(batch, &host.macs);
     for kind in [Kind::In(family), Kind::Out(family)] {
         new_dropping_chain(batch, kind.decision_chain(), kind, &host.macs);
-        kind.fill_decision_chain(batch, features, &host.balanced);
+        kind.fill_decision_chain(batch, features, host);
         kind.drop_rest(batch, features, true);
         if let Some(chain) = kind.flags_chain() {
             new_dropping_chain(batch, chain, kind, &host.macs);

@@ -18,6 +18,8 @@ use super::wire::{Batch, Bytes, TableFamily};
 use super::{FenceError, others, trial};
 use crate::io::sys::sockets::Ports;
 use haclusterd_proto::MacAddr;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 /// The kind of the fence's tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,6 +99,8 @@ pub(crate) struct Features {
 pub(crate) struct Host {
     /// The ports that pass without an entry, because this host is their real server.
     pub balanced: Ports,
+    /// The UDP ports on which it finishes connections of HTTP/3.
+    pub http3: BTreeSet<SocketAddr>,
     /// The MAC addresses of its interfaces. Empty: they are not known yet.
     pub macs: Vec<MacAddr>,
 }

@@ -44,7 +44,7 @@ impl Tables for Netdev {
     fn add_chains(&self, batch: &mut Batch, features: Features, host: &Host) {
         for kind in INCOMING.into_iter().chain(OUTGOING) {
             table::new_plain_chain(batch, kind.decision_chain());
-            kind.fill_decision_chain(batch, features, &host.balanced);
+            kind.fill_decision_chain(batch, features, host);
             if kind == Kind::Out(Family::V6) {
                 // The daemon sends these from a packet socket, so the address need not be on this host.
                 kind.drop_icmp(batch, NEIGHBOR_ADVERTISEMENT);

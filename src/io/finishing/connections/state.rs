@@ -6,6 +6,7 @@ use crate::io::Inputs;
 use crate::io::finishing::forwarder::{Forwarder, MAX_FORWARDED};
 use crate::io::finishing::gate::Gate;
 use crate::io::finishing::hangs::Hangs;
+use crate::io::finishing::http3::Activity;
 use crate::io::finishing::import::Import;
 use crate::io::finishing::own::Own;
 use crate::io::finishing::ports::{self, FinishPorts, Listeners};
@@ -65,6 +66,7 @@ pub(super) struct State {
     costs: [Duration; 2],
     forwarder: Forwarder,
     gate: Gate,
+    http3: Activity,
     own: Own,
     hangs: Hangs,
     /// The addresses of the last [`Command::ResetOwn`].
@@ -90,6 +92,8 @@ struct ListedVip {
     stale: Vec<Stale>,
     /// Another node owns it, so this host only serves its `finish_ports`.
     is_given_away: bool,
+    /// The last [`Input::Http3`].
+    has_http3: bool,
 }
 
 impl ListedVip {
@@ -129,6 +133,7 @@ impl State {
             costs,
             forwarder,
             gate: Gate::default(),
+            http3: Activity::default(),
             own: Own::default(),
             hangs,
             removed,
@@ -158,6 +163,7 @@ impl State {
                 is_urgent: true,
                 stale: Vec::new(),
                 is_given_away,
+                has_http3: false,
             },
         );
     }
@@ -422,6 +428,21 @@ impl State {
         others
     }
 
+    /// Reports whether clients use HTTP/3 on the VIPs that this host has given away, if that has changed.
+    fn report_http3(&mut self) {
+        if !self.reported.values().any(|vip| vip.is_given_away) {
+            return;
+        }
+
+        let active = self.http3.addresses();
+        for (id, vip) in self.reported.iter_mut().filter(|(_, vip)| vip.is_given_away) {
+            let is_active = !vip.addrs.is_disjoint(&active);
+            if std::mem::replace(&mut vip.has_http3, is_active) != is_active {
+                (self.report)(Input::Http3 { vip: *id, is_active });
+            }
+        }
+    }
+
     /// Lists the connections if that is due, and reports what has changed.
     fn list_connections(&mut self) {
         let now = Instant::now();
@@ -431,6 +452,7 @@ impl State {
 
         let used_before = clock::thread_time();
         self.listeners.update();
+        self.report_http3();
         self.make_way();
         let other_ports = self.reset_other_ports(now);
         self.reset_stale(now);

@@ -68,7 +68,7 @@ impl Listen {
     pub(super) fn read(words: &[&str]) -> Option<Listen> {
         let (listen_address, flags) = words.split_first()?;
         let has = |flag| flags.contains(&flag);
-        if has("quic") || has("http3") || has("udp") {
+        if is_quic(flags) || has("udp") {
             return None;
         }
         Some(Listen {
@@ -78,6 +78,16 @@ impl Listen {
             is_default: has("default_server") || has("default"),
         })
     }
+}
+
+/// Reads the arguments of a `listen` directive for HTTP/3. Returns `None` for all others.
+pub(super) fn quic_address(words: &[&str]) -> Option<SocketAddr> {
+    let (listen_address, flags) = words.split_first()?;
+    address(listen_address).filter(|_| is_quic(flags))
+}
+
+fn is_quic(flags: &[&str]) -> bool {
+    flags.contains(&"quic") || flags.contains(&"http3")
 }
 
 fn wildcard(port: u16) -> SocketAddr {

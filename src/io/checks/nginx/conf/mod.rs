@@ -58,6 +58,8 @@ pub(crate) struct NginxInfo {
     pub endpoints: Vec<SocketAddr>,
     /// All addresses on which the `http` block listens. They can be wildcards.
     pub http_sockets: Vec<SocketAddr>,
+    /// The same for HTTP/3.
+    pub quic_sockets: Vec<SocketAddr>,
     /// There is a `server` block.
     pub has_server: bool,
     pub outline: Arc<Outline>,
@@ -221,6 +223,7 @@ impl Collected {
             worker_connections: self.worker_connections.unwrap_or(WORKER_CONNECTIONS),
             endpoints: servers::endpoints(&self.servers),
             http_sockets: servers::http_sockets(&self.servers),
+            quic_sockets: servers::quic_sockets(&self.servers),
             has_server: !self.servers.is_empty(),
             outline: Arc::new(outline),
         }

@@ -5,7 +5,7 @@
 //! and `mail` begin their session at once. And on a port with both TLS and the PROXY protocol, nginx logs the
 //! error "broken header". Also lists the sites.
 
-use super::listen::{Address, Listen};
+use super::listen::{self, Address, Listen};
 use super::stream::Targets;
 use super::unique;
 use haclusterd_proto::sites::MAX_NAME;
@@ -118,6 +118,8 @@ pub(super) struct Server {
     /// There is a `listen` directive, perhaps for an address that cannot be checked.
     has_listen: bool,
     listens: Vec<Listen>,
+    /// The addresses of `listen ... quic`.
+    quic: Vec<SocketAddr>,
     /// `ssl on`, from old versions of nginx.
     tls: bool,
     names: Vec<String>,
@@ -137,6 +139,7 @@ impl Server {
             outer: outer.into(),
             has_listen: false,
             listens: Vec::new(),
+            quic: Vec::new(),
             tls: false,
             names: Vec::new(),
             certificate: None,
@@ -153,6 +156,7 @@ impl Server {
             ["listen", words @ ..] => {
                 self.has_listen = true;
                 self.listens.extend(Listen::read(words));
+                self.quic.extend(listen::quic_address(words));
             }
             ["server_name", names @ ..] => {
                 let names = names.iter().map(|name| name.trim_start_matches('.').to_ascii_lowercase());
@@ -218,6 +222,11 @@ pub(super) fn endpoints(servers: &[Server]) -> Vec<SocketAddr> {
 pub(super) fn http_sockets(servers: &[Server]) -> Vec<SocketAddr> {
     let of_http = servers.iter().filter(|server| server.is_http());
     unique(of_http.flat_map(Server::listens).filter_map(|listen| listen.address.tcp()))
+}
+
+/// Like [`http_sockets`], for HTTP/3.
+pub(super) fn quic_sockets(servers: &[Server]) -> Vec<SocketAddr> {
+    unique(servers.iter().filter(|server| server.is_http()).flat_map(|server| server.quic.iter().copied()))
 }
 
 /// What the servers at one address have in common.

@@ -48,6 +48,7 @@ fn debians_configuration_is_read() {
         worker_connections: 768,
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80"]),
         http_sockets: endpoints(&["0.0.0.0:80", "[::]:80"]),
+        quic_sockets: Vec::new(),
         has_server: true,
         outline: Arc::default(),
     };
@@ -71,6 +72,7 @@ fn configuration_with_several_sites_is_read() {
         worker_connections: 4096,
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
         http_sockets: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
+        quic_sockets: Vec::new(),
         has_server: true,
         outline: Arc::default(),
     };
@@ -92,6 +94,7 @@ fn openresty_configuration_with_lua_is_read() {
         worker_connections: 512,
         endpoints: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
         http_sockets: endpoints(&["127.0.0.1:8080", "127.0.0.2:8081"]),
+        quic_sockets: Vec::new(),
         has_server: true,
         outline: Arc::default(),
     };
@@ -337,6 +340,7 @@ async fn configuration_of_a_real_nginx_is_read() {
         worker_connections: 99,
         endpoints: vec![address],
         http_sockets: vec![address],
+        quic_sockets: Vec::new(),
         has_server: true,
         outline: Arc::default(),
     };
