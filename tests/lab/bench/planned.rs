@@ -1,7 +1,7 @@
 //! Compares planned switchovers of haclusterd and keepalived: `make bench NAME=planned`.
 //!
-//! During each switchover, [`CLIENTS`] clients wait for a page that takes [`PAGE_TIME`] behind nginx. Another client opens a new connection
-//! every 2 ms.
+//! During each switchover, [`CLIENTS`] clients wait for a page that takes [`PAGE_TIME`] behind nginx. [`HTTP3_CLIENTS`] more do so over
+//! QUIC, each on one connection. Another client opens a new connection every 2 ms.
 
 use crate::benchmark;
 use crate::client::{self, REQUEST_INTERVAL};
@@ -9,6 +9,7 @@ use crate::finishing::{add_check, failure_file, request, start_backend};
 use crate::lab::{ClientThread, Lab};
 use crate::net::{CLIENT, Net};
 use crate::nginx::Nginx;
+use crate::quic;
 use crate::rival::{Keepalived, VIP};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use std::time::{Duration, Instant};
 
 const ROUNDS: usize = 5;
 const CLIENTS: usize = 200;
+const HTTP3_CLIENTS: usize = 20;
 const PAGE_TIME: Duration = Duration::from_millis(300);
 /// Clients wait this long for a page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -160,12 +162,54 @@ fn start_client(net: Net, is_over: Arc<AtomicBool>) -> JoinHandle<Result<(), Str
     })
 }
 
-/// Lost pages, and the longest gap of each round in ms.
-type Results = BTreeMap<&'static str, (usize, Vec<u128>)>;
+/// Like [`start_client`], for HTTP/3. Its result is the longest delay of a page.
+fn start_http3_client(net: Net, is_over: Arc<AtomicBool>) -> JoinHandle<Result<Duration, String>> {
+    let client = quic::Client::connect(net, VIP, PAGE_TIMEOUT).unwrap();
+    std::thread::spawn(move || {
+        let mut longest = Duration::ZERO;
+        while !is_over.load(Ordering::Relaxed) {
+            let began = Instant::now();
+            client.request(PAGE_TIME, PAGE_TIMEOUT)?;
+            longest = longest.max(began.elapsed().saturating_sub(PAGE_TIME));
+        }
+        Ok(longest)
+    })
+}
+
+/// What clients have noticed in all rounds of a switchover.
+#[derive(Default)]
+struct Noticed {
+    lost: usize,
+    /// The longest gap of each round.
+    gaps: Vec<Duration>,
+    lost_of_http3: usize,
+    /// The longest delay of a page that has arrived.
+    delay_of_http3: Option<Duration>,
+}
+
+impl Noticed {
+    fn columns(&self) -> [String; 4] {
+        let mut gaps = self.gaps.clone();
+        gaps.sort_unstable();
+        [
+            self.lost.to_string(),
+            gaps[gaps.len() / 2].as_millis().to_string(),
+            self.lost_of_http3.to_string(),
+            self.delay_of_http3.map_or("-".into(), |delay| delay.as_millis().to_string()),
+        ]
+    }
+}
+
+type Results = BTreeMap<&'static str, Noticed>;
 
 fn measure<S: System>(system: &mut S, cases: &[Case<S>]) -> Results {
     let net = system.net();
-    (1..=3).for_each(|host| start_backend(net, host));
+    for host in 1..=3 {
+        start_backend(net, host);
+        quic::start_server(net, host);
+    }
+    // The daemon looks for listeners every 2 s.
+    sleep(Duration::from_secs(3));
     until_moved(net, 1, false);
     let mut results = Results::new();
     for _ in 0..ROUNDS {
@@ -176,15 +220,22 @@ fn measure<S: System>(system: &mut S, cases: &[Case<S>]) -> Results {
             sleep(MARGIN);
             let is_over = Arc::new(AtomicBool::new(false));
             let clients: Vec<_> = (0..CLIENTS).map(|_| start_client(net, is_over.clone())).collect();
+            let http3: Vec<_> =
+                (0..HTTP3_CLIENTS).map(|_| start_http3_client(net, is_over.clone())).collect();
             sleep(PAGE_TIME * 2);
             step(system);
             until_moved(net, 1, leaves);
             sleep(MARGIN);
             is_over.store(true, Ordering::Relaxed);
-            let lost = clients.into_iter().filter_map(|client| client.join().unwrap().err()).count();
-            let result = results.entry(*name).or_default();
-            result.0 += lost;
-            result.1.push(client::report(&web.end()).gap.as_millis());
+
+            let noticed = results.entry(*name).or_default();
+            noticed.lost += clients.into_iter().filter_map(|client| client.join().unwrap().err()).count();
+            for client in http3 {
+                let delay = client.join().unwrap().ok();
+                noticed.lost_of_http3 += usize::from(delay.is_none());
+                noticed.delay_of_http3 = noticed.delay_of_http3.max(delay);
+            }
+            noticed.gaps.push(client::report(&web.end()).gap);
         }
     }
     results
@@ -209,20 +260,18 @@ fn slow_pages_lost_in_planned_switchovers() {
         let results = measure(&mut lab, &all);
         drop(lab);
         let keepalived_results = measure(&mut KeepalivedHosts::start(), &cases());
+
         println!(
-            "\n| Switchover | Lost of {} pages: keepalived, haclusterd | Longest gap, ms: median |",
-            ROUNDS * CLIENTS
+            "\n| Switchover | Lost of {} pages: keepalived, haclusterd | Longest gap, ms: median | HTTP/3: lost of {} | Longest delay, ms |",
+            ROUNDS * CLIENTS,
+            ROUNDS * HTTP3_CLIENTS
         );
-        println!("|---|---|---|");
+        println!("|---|---|---|---|---|");
         for (name, _) in all.iter().flatten() {
-            let of = |results: &Results| {
-                let (lost, mut gaps) = results.get(name).cloned()?;
-                gaps.sort_unstable();
-                Some((lost.to_string(), gaps[gaps.len() / 2].to_string()))
-            };
-            let [(lost, gap), (our_lost, our_gap)] = [&keepalived_results, &results]
-                .map(|results| of(results).unwrap_or(("-".into(), "-".into())));
-            println!("| {name} | {lost}, {our_lost} | {gap}, {our_gap} |");
+            let theirs = keepalived_results.get(name).map_or(["-"; 4].map(String::from), Noticed::columns);
+            let cells =
+                theirs.iter().zip(results[name].columns()).map(|(one, other)| format!("{one}, {other}"));
+            println!("| {name} | {} |", Vec::from_iter(cells).join(" | "));
         }
     });
 }
