@@ -324,6 +324,7 @@ impl Core {
                 self.services.follow(plan);
             }
             self.remove_strays();
+            self.executor.fence().poll(now);
             // Because of the adverts, this is checked several times per lease.
             let late = self.executor.fence().is_late(&self.config.cluster.timers, clock::now());
             if std::mem::replace(&mut self.fence_late, late) != late {

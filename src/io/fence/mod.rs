@@ -32,6 +32,7 @@ mod left_open;
 pub mod others;
 pub(super) mod packet_copies;
 pub(super) mod plain;
+mod relief;
 mod renewal;
 pub(super) mod rules;
 mod ruleset;

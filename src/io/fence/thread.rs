@@ -9,12 +9,13 @@
 //!
 //! Between commands, the thread polls for changes by other programs. It must not subscribe to them: the kernel would then
 //! build a message for each changed element, and keep all until the transaction ends. Reloading a large blocklist could
-//! exhaust the host's memory.
+//! exhaust the host's memory. If the core thread wakes that often anyway, it [polls instead](super::relief).
 //!
 //! If there is no fence, only the lifetimes of the addresses, in whole seconds, end a VIP when the daemon cannot.
 
 use super::extras::Extras;
 use super::layout::Features;
+use super::relief::Relief;
 use super::{Fence, FenceEntry, FenceError, GUARD_TTL, MAX_ATTEMPTS};
 use crate::engine::time::{Instant, Timers};
 use crate::io::locked;
@@ -73,6 +74,7 @@ struct Counters {
     shortest_entry: Mutex<Duration>,
     /// See [`FenceThread::fault`].
     fault: Mutex<Option<String>>,
+    relief: Mutex<Relief>,
 }
 
 /// What the thread does with the fence.
@@ -82,6 +84,8 @@ type Answer = Option<oneshot::Sender<Result<(), FenceError>>>;
 
 enum Command {
     Run(Job, Answer),
+    /// Another program has changed the ruleset.
+    Poll,
     End,
 }
 
@@ -161,6 +165,19 @@ impl FenceThread {
     /// K2: whether the present command has taken so long that the entries may soon end.
     pub(crate) fn is_late(&self, timers: &Timers, now: Instant) -> bool {
         self.busy_for(now) >= timers.fence_patience(*locked(&self.counters.shortest_entry))
+    }
+
+    /// Call this whenever the core thread has woken. While the fence's thread rests, it looks for changes by other programs.
+    pub(crate) fn poll(&self, now: Instant) {
+        let Ok(thread) = &self.thread else { return };
+        if !locked(&self.counters.relief).on_wake(now) {
+            return;
+        }
+
+        if !self.try_directly(|fence| fence.writer.is_untouched()) {
+            locked(&self.counters.relief).end_rest();
+            let _ = thread.commands.try_send(Command::Poll);
+        }
     }
 
     /// Number of commands that failed, took too long or did not fit the queue.
@@ -401,9 +418,12 @@ fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
     loop {
         match inbox.recv_timeout(poll_at.since(clock::now())) {
             Ok(Command::Run(job, answer)) => run_job(fence, counters, job, answer),
-            Err(RecvTimeoutError::Timeout) => {
+            Ok(Command::Poll) | Err(RecvTimeoutError::Timeout) => {
                 let delay = poll(fence, counters, &mut failed_polls);
-                poll_at = clock::now() + delay;
+                let is_sound = failed_polls == 0 && !locked(fence).writer.is_damaged();
+
+                let now = clock::now();
+                poll_at = now + locked(&counters.relief).rest(is_sound, now).unwrap_or(delay);
             }
             Ok(Command::End) | Err(RecvTimeoutError::Disconnected) => return,
         }

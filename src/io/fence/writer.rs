@@ -231,6 +231,16 @@ impl Writer {
         Ok(self.repairs > repairs)
     }
 
+    /// Whether the table is certainly as it was built. This never waits for another program.
+    pub(crate) fn is_untouched(&mut self) -> bool {
+        !self.is_damaged && !self.ruleset.may_be_changed()
+    }
+
+    /// Whether the table was found changed, and has not been built since.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged
+    }
+
     /// Whether the table is as it was built. Only reads it if another program has changed the ruleset.
     fn is_intact(&mut self, wanted: &mut Wanted) -> Result<bool, Refusal> {
         if !self.is_damaged && self.ruleset.may_be_changed() {
