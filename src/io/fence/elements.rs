@@ -195,7 +195,12 @@ pub(crate) fn add_with_only_expiration(batch: &mut Batch, set: (&str, &str), key
 
 /// The time that a timer of the fence has left. `None`: it does not run, or cannot be read.
 pub(crate) fn time_left(socket: &mut Socket, family: TableFamily, timer: &str) -> Option<Duration> {
-    time_of_timer(&elements(socket, family, timer).ok()??)
+    let ask = |question: &mut Bytes| {
+        question.text(NFTA_SET_ELEM_LIST_TABLE, NAME).text(NFTA_SET_ELEM_LIST_SET, timer);
+        question.nest(NFTA_SET_ELEM_LIST_ELEMENTS, |list| add_element(list, &TIMER_KEY, None));
+    };
+    let answer = socket.get(family, NFT_MSG_GETSETELEM, "read a timer of the fence", ask).ok()?;
+    time_of_timer(&elements_in(&[answer]))
 }
 
 /// The time that a timer with these elements has left. `None`: it does not run.
