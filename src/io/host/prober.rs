@@ -191,10 +191,7 @@ impl Round {
         let ears = Arc::new(move |claim: Claim| _ = sender.try_send(claim));
         let watch = questions.iter().map(|(addr, _)| *addr).collect();
         match Neighbor::open(self.ifindex, self.mac, watch, ears) {
-            Ok(neighbor) => {
-                self.ask_in_turn(&neighbor, &questions, &mut claims, trusts_broadcast).await;
-                neighbor.close().await;
-            }
+            Ok(neighbor) => self.ask_in_turn(&neighbor, &questions, &mut claims, trusts_broadcast).await,
             Err(error) => tracing::debug!(%error, "cannot probe the neighbors"),
         }
     }

@@ -117,8 +117,9 @@ pub enum NeighborError {
 pub struct Neighbor {
     ifindex: u32,
     mac: MacAddr,
-    arp: Arc<PacketSocket>,
-    ndp: Arc<PacketSocket>,
+    /// `None`: it was opened for an address of the other family.
+    arp: Option<Arc<PacketSocket>>,
+    ndp: Option<Arc<PacketSocket>>,
     malformed: Arc<AtomicU64>,
     watched: Arc<BTreeSet<IpAddr>>,
     proxies: Arc<Mutex<Proxies>>,
@@ -136,15 +137,45 @@ impl Neighbor {
         watch: BTreeSet<IpAddr>,
         ears: Arc<dyn Ears>,
     ) -> Result<Neighbor, NeighborError> {
-        let failed = |verb| move |source| NeighborError::of(verb, ifindex, source);
-        let arp = open_socket(ifindex, arp::ETHERTYPE, &watch).map_err(failed("open an ARP socket"))?;
-        let ndp = open_socket(ifindex, ndp::ETHERTYPE, &watch).map_err(failed("open an NDP socket"))?;
+        Neighbor::open_sockets(ifindex, mac, watch, ears, &[arp::ETHERTYPE, ndp::ETHERTYPE])
+    }
+
+    /// Like [`Neighbor::open`], for a single address. It can only send packets of that family.
+    fn open_for(
+        ifindex: u32,
+        mac: MacAddr,
+        addr: IpAddr,
+        ears: Arc<dyn Ears>,
+    ) -> Result<Neighbor, NeighborError> {
+        let ethertype = if addr.is_ipv4() { arp::ETHERTYPE } else { ndp::ETHERTYPE };
+        Neighbor::open_sockets(ifindex, mac, [addr].into(), ears, &[ethertype])
+    }
+
+    fn open_sockets(
+        ifindex: u32,
+        mac: MacAddr,
+        watch: BTreeSet<IpAddr>,
+        ears: Arc<dyn Ears>,
+        ethertypes: &[u16],
+    ) -> Result<Neighbor, NeighborError> {
+        let open = |ethertype, verb| {
+            if !ethertypes.contains(&ethertype) {
+                return Ok(None);
+            }
+            match open_socket(ifindex, ethertype, &watch) {
+                Ok(socket) => Ok(Some(Arc::new(PacketSocket::new(socket)))),
+                Err(source) => Err(NeighborError::of(verb, ifindex, source)),
+            }
+        };
+        let arp = open(arp::ETHERTYPE, "open an ARP socket")?;
+        let ndp = open(ndp::ETHERTYPE, "open an NDP socket")?;
+
         let watched = Arc::new(watch);
         let mut neighbor = Neighbor {
             ifindex,
             mac,
-            arp: Arc::new(PacketSocket::new(arp)),
-            ndp: Arc::new(PacketSocket::new(ndp)),
+            arp,
+            ndp,
             malformed: Arc::default(),
             watched: watched.clone(),
             proxies: Arc::default(),
@@ -154,6 +185,7 @@ impl Neighbor {
         for (socket, decode) in
             [(&neighbor.arp, decode_arp as Decoder), (&neighbor.ndp, decode_ndp as Decoder)]
         {
+            let Some(socket) = socket else { continue };
             let reader = Reader {
                 ifindex,
                 mac,
@@ -182,16 +214,11 @@ impl Neighbor {
     /// Copies of the sockets.
     #[must_use]
     pub(crate) fn sockets(&self) -> Vec<Socket> {
-        [&self.arp, &self.ndp].into_iter().filter_map(|socket| socket.get_ref().try_clone().ok()).collect()
-    }
-
-    /// Closing a packet socket takes the kernel about 10 ms, and the core thread must not wait for that. So another thread closes the last
-    /// descriptors, after the tasks that read them have ended.
-    pub(crate) async fn close(self) {
-        let sockets = self.sockets();
-        drop(self);
-        tokio::task::yield_now().await;
-        tokio::task::spawn_blocking(move || drop(sockets));
+        [&self.arp, &self.ndp]
+            .into_iter()
+            .flatten()
+            .filter_map(|socket| socket.get_ref().try_clone().ok())
+            .collect()
     }
 
     /// Number of malformed frames that were dropped.
@@ -254,7 +281,8 @@ impl Neighbor {
             frames.extend(self.prepare(question));
         }
         budget::note_sent(self.ifindex, questions.len());
-        send_all(&self.arp, &arp) + send_all(&self.ndp, &ndp)
+        let all = [(&self.arp, arp), (&self.ndp, ndp)];
+        all.iter().filter_map(|(socket, frames)| Some(send_all(socket.as_ref()?, frames))).sum()
     }
 
     fn send_question(&self, question: &Question) -> Result<(), NeighborError> {
@@ -296,9 +324,10 @@ impl Neighbor {
         self.send(socket, &unicast_probe(self.mac, to, addr))
     }
 
-    fn send(&self, socket: &AsyncFd<Socket>, frame: &[u8]) -> Result<(), NeighborError> {
+    fn send(&self, socket: &Option<Arc<PacketSocket>>, frame: &[u8]) -> Result<(), NeighborError> {
         budget::note_sent(self.ifindex, 1);
-        let sent = socket.get_ref().send(frame);
+        let sent =
+            socket.as_ref().map_or(Err(Errno::AFNOSUPPORT.into()), |socket| socket.get_ref().send(frame));
         sent.map(drop).map_err(|source| NeighborError::of("send", self.ifindex, source))
     }
 }

@@ -1,4 +1,4 @@
-//! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has sockets of its own.
+//! Asks whether one address answers ARP or a neighbor solicitation. Each inquiry has a socket of its own.
 
 use super::budget::Patience;
 use super::{Claim, ClaimKind, Ears, Neighbor, NeighborError, known};
@@ -59,7 +59,7 @@ impl Inquiry {
         patience.give_way(ifindex).await;
 
         let heard = Arc::new(Heard { sources, answer: Notify::new(), foreign_probe: Notify::new() });
-        let neighbor = Neighbor::open(ifindex, mac, [addr].into(), heard.clone())?;
+        let neighbor = Neighbor::open_for(ifindex, mac, addr, heard.clone())?;
         Ok(Inquiry { neighbor, addr, heard, patience })
     }
 
@@ -74,8 +74,6 @@ impl Inquiry {
         if matches!(result, Ok(false)) {
             known::note_silence(self.neighbor.ifindex, self.addr);
         }
-
-        self.neighbor.close().await;
         result
     }
 

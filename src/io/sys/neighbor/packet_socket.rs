@@ -5,8 +5,7 @@
 use socket2::Socket;
 use std::ops::Deref;
 use tokio::io::unix::AsyncFd;
-
-const STACK_SIZE: usize = 64 * 1024;
+use tokio::runtime::Handle;
 
 /// Only empty while it is dropped.
 #[derive(Debug)]
@@ -29,10 +28,9 @@ impl Deref for PacketSocket {
 impl Drop for PacketSocket {
     fn drop(&mut self) {
         let socket = self.0.take().map(AsyncFd::into_inner);
-        // If no thread can be started, this one closes the socket.
-        let _ = std::thread::Builder::new()
-            .name("close".into())
-            .stack_size(STACK_SIZE)
-            .spawn(move || drop(socket));
+        // Outside of a runtime, and in one that ends, this thread closes the socket.
+        if let Ok(runtime) = Handle::try_current() {
+            runtime.spawn_blocking(move || drop(socket));
+        }
     }
 }
