@@ -6,7 +6,7 @@
 use super::super::http::{Answer, Client, Failure, FailureKind};
 use super::super::schedule;
 use super::super::worker::BlockingWorker;
-use super::limit::{Limits, Workers};
+use super::limit::{Limits, Recorded, Workers};
 use super::liveness::Liveness;
 use super::plan::Plan;
 use super::{HTTP, ReportPart, Shared};
@@ -77,10 +77,10 @@ impl Answers {
         if self.shared.is_cleared.swap(false, Ordering::Relaxed) {
             self.liveness.clear();
         }
-        let workers = self.limits.record_workers().await;
+        let Recorded { workers, turned_away } = self.limits.record().await;
         let outcome = match self.page.clone() {
             Some(page) => self.test_page(&page).await,
-            None => self.test_nginx().await,
+            None => self.test_nginx(turned_away).await,
         };
         if !matches!(outcome, Outcome::Pass | Outcome::Warn(_)) {
             return outcome;
@@ -88,7 +88,8 @@ impl Answers {
         self.connections_in_use(workers).await.map_or(outcome, Outcome::Saturated)
     }
 
-    async fn test_nginx(&mut self) -> Outcome {
+    /// `turned_away`: see [`Recorded`].
+    async fn test_nginx(&mut self, turned_away: Option<String>) -> Outcome {
         if let Err(failure) = self.liveness.test(self.check.timeout).await {
             if let Some(saturated) = self.saturated(&failure).await {
                 return saturated;
@@ -101,7 +102,7 @@ impl Answers {
         if self.serves_nothing {
             return Outcome::Warn("nginx's configuration has no server: add one, and reload nginx".into());
         }
-        self.limits.clients_turned_away().await.map_or(Outcome::Pass, Outcome::Saturated)
+        turned_away.map_or(Outcome::Pass, Outcome::Saturated)
     }
 
     async fn test_page(&mut self, page: &Client) -> Outcome {
@@ -151,14 +152,11 @@ struct LimitWorker(BlockingWorker<LimitRequest, LimitResult>);
 enum LimitRequest {
     Record,
     LimitReached(FailureKind),
-    ClientsTurnedAway,
 }
 
-#[derive(Default)]
-struct LimitResult {
-    /// Number of workers.
-    workers: usize,
-    limit: Option<String>,
+enum LimitResult {
+    Recorded(Recorded),
+    Limit(Option<String>),
 }
 
 impl LimitWorker {
@@ -166,33 +164,25 @@ impl LimitWorker {
         let mut workers = Workers::new(limits);
         LimitWorker(BlockingWorker::new("nginx limit", move |request, result| {
             let _ = result.send(match request {
-                LimitRequest::Record => LimitResult { workers: workers.record(), limit: None },
-                LimitRequest::LimitReached(kind) => {
-                    LimitResult { workers: 0, limit: workers.limit_reached(kind) }
-                }
-                LimitRequest::ClientsTurnedAway => {
-                    LimitResult { workers: 0, limit: workers.clients_turned_away() }
-                }
+                LimitRequest::Record => LimitResult::Recorded(workers.record()),
+                LimitRequest::LimitReached(kind) => LimitResult::Limit(workers.limit_reached(kind)),
             });
         }))
     }
 
-    async fn run(&mut self, request: LimitRequest) -> LimitResult {
-        self.0.run(request, LIMIT_TIMEOUT).await.unwrap_or_default()
-    }
-
     /// See [`Workers::record`].
-    async fn record_workers(&mut self) -> usize {
-        self.run(LimitRequest::Record).await.workers
-    }
-
-    /// See [`Workers::clients_turned_away`].
-    async fn clients_turned_away(&mut self) -> Option<String> {
-        self.run(LimitRequest::ClientsTurnedAway).await.limit
+    async fn record(&mut self) -> Recorded {
+        match self.0.run(LimitRequest::Record, LIMIT_TIMEOUT).await {
+            Ok(LimitResult::Recorded(recorded)) => recorded,
+            _ => Recorded::default(),
+        }
     }
 
     /// See [`Workers::limit_reached`].
     async fn limit_reached(&mut self, kind: FailureKind) -> Option<String> {
-        self.run(LimitRequest::LimitReached(kind)).await.limit
+        match self.0.run(LimitRequest::LimitReached(kind), LIMIT_TIMEOUT).await {
+            Ok(LimitResult::Limit(limit)) => limit,
+            _ => None,
+        }
     }
 }

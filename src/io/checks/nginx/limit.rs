@@ -37,22 +37,24 @@ pub(super) struct Workers {
     cpu_times: BTreeMap<u32, (u64, Instant)>,
     /// Lengths of the error logs in bytes.
     log_lengths: Vec<u64>,
-    /// The same at the request before.
-    earlier_log_lengths: Vec<u64>,
+}
+
+/// The result of [`Workers::record`].
+#[derive(Default)]
+pub(super) struct Recorded {
+    /// Number of workers.
+    pub workers: usize,
+    /// The limit because of which nginx has turned a client away since the call before.
+    pub turned_away: Option<String>,
 }
 
 impl Workers {
     pub(crate) fn new(limits: Limits) -> Workers {
-        Workers {
-            limits,
-            cpu_times: BTreeMap::new(),
-            log_lengths: Vec::new(),
-            earlier_log_lengths: Vec::new(),
-        }
+        Workers { limits, cpu_times: BTreeMap::new(), log_lengths: Vec::new() }
     }
 
-    /// Records the current state. Call this before each request. Returns the number of workers.
-    pub(crate) fn record(&mut self) -> usize {
+    /// Records the current state. Call this before each request.
+    pub(crate) fn record(&mut self) -> Recorded {
         let now = Instant::now();
         let old = std::mem::take(&mut self.cpu_times);
         for pid in worker_pids(&self.limits.master) {
@@ -61,9 +63,12 @@ impl Workers {
             self.cpu_times.insert(pid, (time, since));
         }
         let length = |path: &PathBuf| fs::metadata(path).map_or(0, |meta| meta.len());
-        let lengths = self.limits.error_logs.iter().map(length).collect();
-        self.earlier_log_lengths = std::mem::replace(&mut self.log_lengths, lengths);
-        self.cpu_times.len()
+        let lengths: Vec<u64> = self.limits.error_logs.iter().map(length).collect();
+        // nginx also reports when it closes idle connections to make room.
+        let find = || self.logged(|message| !message.contains("reusing connections"));
+        let turned_away = (lengths != self.log_lengths).then(find).flatten();
+        self.log_lengths = lengths;
+        Recorded { workers: self.cpu_times.len(), turned_away }
     }
 
     /// Call this after a request has failed. Returns which limit was reached, or `None` if the failure has another cause.
@@ -90,13 +95,6 @@ impl Workers {
         }
     }
 
-    /// Call this after a test has passed. Returns the limit because of which nginx has turned a client away since
-    /// the test before.
-    pub(crate) fn clients_turned_away(&self) -> Option<String> {
-        // nginx also reports when it closes idle connections to make room.
-        self.logged_since(&self.earlier_log_lengths, |message| !message.contains("reusing connections"))
-    }
-
     /// Whether a worker has run since the request, or shortly before it.
     fn is_active(&self, pid: u32) -> bool {
         let Some((before, since)) = self.cpu_times.get(&pid) else { return false };
@@ -119,12 +117,12 @@ impl Workers {
 
     /// Returns the first message about a limit in the error logs since the request.
     fn logged_limit(&self) -> Option<String> {
-        self.logged_since(&self.log_lengths, |_| true)
+        self.logged(|_| true)
     }
 
-    /// Returns the first message about a limit that counts, after these positions in the error logs.
-    fn logged_since(&self, positions: &[u64], counts: fn(&String) -> bool) -> Option<String> {
-        let logs = self.limits.error_logs.iter().zip(positions);
+    /// Returns the first message about a limit that counts, in the error logs since they were recorded.
+    fn logged(&self, counts: fn(&String) -> bool) -> Option<String> {
+        let logs = self.limits.error_logs.iter().zip(&self.log_lengths);
         logs.filter_map(|(path, from)| tail(path, *from))
             .find_map(|text| text.lines().filter_map(limit_message).find(counts))
     }
