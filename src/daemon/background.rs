@@ -575,6 +575,7 @@ impl Background {
                 self.node.events.note(event.warning, &event.text);
                 self.wake_watch.notify_one();
             }
+            ToBackground::Serving(is_serving) => self.active.workers().checks().set_serving(is_serving),
             ToBackground::Work(Work::Record(change)) => self.owners.note(*change),
             ToBackground::Stream { from, bytes, .. } if bytes.first() == Some(&owners::OWNERS) => {
                 self.owners.receive(from, &bytes);

@@ -373,6 +373,11 @@ impl Executor {
         self.installer.subnets.changed = true;
     }
 
+    /// Whether this host has a VIP, or may be a real server for one.
+    pub(super) fn is_serving(&self) -> bool {
+        !self.installer.is_empty() || self.real_server.has_services()
+    }
+
     /// Whether a VIP stays on this host until its connections are reset. That takes a second at most.
     #[must_use]
     pub(crate) fn is_resetting(&self) -> bool {

@@ -82,6 +82,8 @@ pub(in crate::daemon) enum ToCore {
 /// Messages from the core thread to the background thread.
 pub(in crate::daemon) enum ToBackground {
     Work(Work),
+    /// Whether clients may reach this host by a VIP. At first, that is assumed.
+    Serving(bool),
     /// A message from another member about the cluster document or gossip.
     Stream {
         from: NodeId,

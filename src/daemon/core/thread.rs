@@ -90,6 +90,8 @@ struct Core {
     stalls: Stalls,
     /// The kernel has not renewed the fence for half a lease.
     fence_late: bool,
+    /// The last [`ToBackground::Serving`].
+    is_serving: bool,
     /// A new configuration that applies once removed VIPs are gone.
     next_config: Option<Config>,
     /// The commands that wait for the result of `standby`, each with the message for a success.
@@ -214,6 +216,7 @@ async fn open(args: CoreArgs) -> Result<(Core, Transport), DaemonError> {
         lateness: Lateness::new(clock::now()),
         stalls: Stalls::new(clock::now()),
         fence_late: false,
+        is_serving: true,
         next_config: None,
         standby_answers: Vec::new(),
         decided_at: clock::now(),
@@ -324,6 +327,7 @@ impl Core {
                 self.services.follow(plan);
             }
             self.remove_strays();
+            self.report_serving();
             self.executor.fence().poll(now);
             // Because of the adverts, this is checked several times per lease.
             let late = self.executor.fence().is_late(&self.config.cluster.timers, clock::now());
@@ -379,6 +383,14 @@ impl Core {
                 routers.retain(|router| router.vip != advert.vip);
                 self.executor.remove_strays_now(advert.vip).await;
             }
+        }
+    }
+
+    /// Tells the checks whether clients reach this host, if that has changed.
+    fn report_serving(&mut self) {
+        let is_serving = self.executor.is_serving();
+        if std::mem::replace(&mut self.is_serving, is_serving) != is_serving {
+            self.background.send(ToBackground::Serving(is_serving));
         }
     }
 

@@ -59,6 +59,7 @@ trait Checker: Send + 'static {
 pub struct Running {
     checks: Vec<Started>,
     vips: Arc<ArcSwap<Vec<IpAddr>>>,
+    pace: Arc<nginx::Pace>,
 }
 
 #[derive(Debug)]
@@ -146,7 +147,8 @@ impl Running {
         for check in &config.checks {
             let unchanged = old.iter().position(|known| known.check == *check).map(|at| old.swap_remove(at));
             self.checks.push(unchanged.unwrap_or_else(|| {
-                let shared = Shared { vips: self.vips.clone(), ..Shared::default() };
+                let nginx = Arc::new(nginx::Shared::new(self.pace.clone()));
+                let shared = Shared { nginx, vips: self.vips.clone(), ..Shared::default() };
                 Started { check: check.clone(), _tasks: start(check, &vips, &shared, report), shared }
             }));
         }
@@ -157,6 +159,11 @@ impl Running {
         for started in &self.checks {
             started.shared.nginx.clear_failures();
         }
+    }
+
+    /// Says whether clients may reach this host. If not, a graceful stop of nginx is noticed later.
+    pub(crate) fn set_serving(&self, is_serving: bool) {
+        self.pace.set_serving(is_serving);
     }
 
     /// What each check of nginx knows about its sites.

@@ -4,16 +4,38 @@
 
 use super::super::worker::BlockingWorker;
 use super::processes;
-use crate::io::sys::clock::{self, Alarm};
-use std::path::{Path, PathBuf};
+use crate::io::locked;
+use std::path::PathBuf;
+use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
-use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same while no client reaches this host.
+const BACKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The workers close their copies of the sockets a moment after the master. From this pause, it doubles up to [`MAX_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-const PROC_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Says how often the descriptor is polled.
+#[derive(Debug, Default)]
+pub(in crate::io::checks) struct Pace {
+    is_backup: Mutex<bool>,
+    changed: Condvar,
+}
+
+impl Pace {
+    pub(in crate::io::checks) fn set_serving(&self, is_serving: bool) {
+        *locked(&self.is_backup) = !is_serving;
+        self.changed.notify_all();
+    }
+
+    /// Blocks until the next poll. One is due at once when the host gets a VIP.
+    fn wait(&self) {
+        let is_backup = locked(&self.is_backup);
+        let interval = if *is_backup { BACKUP_INTERVAL } else { POLL_INTERVAL };
+        drop(self.changed.wait_timeout(is_backup, interval));
+    }
+}
 
 enum Ports {
     /// The master listens on this descriptor, whose socket has this inode.
@@ -24,36 +46,33 @@ enum Ports {
 }
 
 /// Returns when the master has closed its ports, and no other nginx has inherited them.
-pub(super) async fn until_closed(master: u32) {
-    let mut inodes = Vec::new();
-    let mut worker =
-        BlockingWorker::new("nginx ports", move |(), result| drop(result.send(look(master, &mut inodes))));
-    let mut pause = FIRST_PAUSE;
-
-    loop {
-        match worker.run((), PROC_TIMEOUT).await {
-            Ok(Ports::Closed) => return,
-            Ok(Ports::Open(descriptor, inode)) => {
-                until_replaced(&descriptor, inode).await;
-                pause = FIRST_PAUSE;
-            }
-            Ok(Ports::Unknown) | Err(_) => {
-                sleep(pause).await;
-                pause = MAX_PAUSE.min(pause * 2);
-            }
-        }
+pub(super) async fn until_closed(master: u32, pace: Arc<Pace>) {
+    let mut worker = BlockingWorker::new("nginx ports", move |(), result| {
+        watch(master, &pace, || !result.is_closed());
+        let _ = result.send(());
+    });
+    // Without a thread, the other parts of the check notice the stop.
+    if worker.run((), Duration::MAX).await.is_err() {
+        std::future::pending().await
     }
 }
 
-/// Returns once the descriptor no longer has this socket.
-async fn until_replaced(descriptor: &Path, inode: u32) {
-    // tokio's timer wakes the thread twice for each interval of this length.
-    let mut alarm = Alarm::new();
-
-    while processes::socket_inode(descriptor) == Some(inode) {
-        match &mut alarm {
-            Ok(alarm) => alarm.ring(Some(clock::now() + POLL_INTERVAL)).await,
-            Err(_) => sleep(POLL_INTERVAL).await,
+/// Blocks until the ports are closed, or until nobody waits for that.
+fn watch(master: u32, pace: &Pace, is_awaited: impl Fn() -> bool) {
+    let (mut inodes, mut pause) = (Vec::new(), FIRST_PAUSE);
+    while is_awaited() {
+        match look(master, &mut inodes) {
+            Ports::Closed => return,
+            Ports::Open(descriptor, inode) => {
+                while is_awaited() && processes::socket_inode(&descriptor) == Some(inode) {
+                    pace.wait();
+                }
+                pause = FIRST_PAUSE;
+            }
+            Ports::Unknown => {
+                std::thread::sleep(pause);
+                pause = MAX_PAUSE.min(pause * 2);
+            }
         }
     }
 }

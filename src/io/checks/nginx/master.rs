@@ -4,12 +4,13 @@
 //! file already names the new one, so this does not count as an exit.
 
 use super::super::worker::{BlockingWorker, WorkerError};
-use super::closing;
+use super::closing::{self, Pace};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::fs;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -38,6 +39,7 @@ pub(super) enum Source {
 pub(super) struct Master {
     worker: BlockingWorker<(), Result<(Pid, OwnedFd), String>>,
     source: Source,
+    pace: Arc<Pace>,
     /// `None`: no master is known to run.
     process: Option<Process>,
     last_event: Option<MasterEvent>,
@@ -115,11 +117,11 @@ impl Source {
 }
 
 impl Master {
-    pub(crate) fn new(source: Source) -> Master {
+    pub(crate) fn new(source: Source, pace: Arc<Pace>) -> Master {
         let worker_source = source.clone();
         let worker =
             BlockingWorker::new("nginx pid", move |(), result| drop(result.send(worker_source.find())));
-        Master { worker, source, process: None, last_event: None }
+        Master { worker, source, pace, process: None, last_event: None }
     }
 
     /// Waits for the next change. The first call returns the current state. Must not be canceled.
@@ -171,7 +173,7 @@ impl Master {
             tokio::select! {
                 biased;
                 () = process.exit() => {}
-                () = closing::until_closed(pid.get().unsigned_abs()) => {
+                () = closing::until_closed(pid.get().unsigned_abs(), self.pace.clone()) => {
                     self.process = Some(process);
                     return MasterEvent::Closing(format!("{name} is stopping, and has closed its ports"));
                 }

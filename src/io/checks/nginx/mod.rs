@@ -33,6 +33,7 @@ mod running;
 mod survey;
 mod visits;
 
+pub(super) use closing::Pace;
 pub(crate) use errors::{place_of, public, public_output};
 pub(crate) use files::last_change;
 pub(super) use inspector::error_in_files;
@@ -89,9 +90,14 @@ pub(crate) struct Shared {
     files: Mutex<Option<files::Files>>,
     /// Time of the last attempt to restart nginx, or of its end if it succeeded.
     restarted_at: Mutex<Option<Instant>>,
+    pace: Arc<Pace>,
 }
 
 impl Shared {
+    pub(super) fn new(pace: Arc<Pace>) -> Shared {
+        Shared { pace, ..Shared::default() }
+    }
+
     pub(super) fn clear_failures(&self) {
         self.is_cleared.store(true, Ordering::Relaxed);
     }
@@ -187,7 +193,7 @@ fn start(
     };
     let process = Process {
         check: check.clone(),
-        master: Master::new(plan.limits.master.clone()),
+        master: Master::new(plan.limits.master.clone(), shared.pace.clone()),
         restarter: nginx.restart.as_ref().map(|restart| Restarter::new(&check.name, restart, shared.clone())),
         test,
         missing: plan.missing.clone().filter(|_| nginx.pid_file.is_none()),
