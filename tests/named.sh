@@ -94,7 +94,8 @@ case "$target $name" in
     'bench commands') ## The time of each command and of the status page, with 1, 100 and 1,023 VIPs
         measure bench::commands --test-threads 1
         ;;
-    'bench idle') ## The processor time at rest, beside the last release, in 4 minutes
+    'bench idle') ## The processor time at rest, beside the last release and keepalived, in 8 minutes
+        need killall:psmisc
         LAB_LAST_RELEASE=$(tests/released/build.sh --release "${LAST_RELEASE:?run this with make}")
         export LAB_LAST_RELEASE
         measure bench::idle
