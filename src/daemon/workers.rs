@@ -131,10 +131,10 @@ impl Workers {
             self.http_sockets = http_sockets;
         }
 
-        let http3_ports = self.http3.listening(&self.checks.nginx_quic_sockets());
-        if http3_ports != self.http3_ports {
+        let http3_ports = self.http3.update(&self.checks.nginx_quic_sockets());
+        if *http3_ports != self.http3_ports {
+            self.http3_ports.clone_from(http3_ports);
             self.core.send(ToCore::Http3Ports(http3_ports.clone()));
-            self.http3_ports = http3_ports;
         }
     }
 

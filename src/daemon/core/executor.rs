@@ -167,7 +167,11 @@ impl Executor {
         }
         if !batch.awaited.is_empty() {
             installer.expect_connections(&batch.awaited, interfaces);
+            // Only at a takeover: after a restart, the kernel no longer knows this host's own clients.
+            let taken_over = batch.awaited.iter().filter(|id| !installer.is_served(**id));
+            finisher.http3.expect(taken_over.filter_map(|id| interfaces.vip(*id)), &installer.fence);
         }
+        finisher.http3.write(&installer.fence);
         if !batch.held.is_empty() {
             installer.hold_resets(&batch.held, interfaces);
         }
@@ -232,9 +236,9 @@ impl Executor {
         self.finisher.connections.send(Command::HttpSockets(sockets));
     }
 
-    /// See [`Finisher::set_http3`].
+    /// Says on which ports of the VIPs this host serves HTTP/3.
     pub(super) fn set_http3_ports(&mut self, ports: BTreeSet<SocketAddr>) {
-        self.finisher.set_http3(ports, &self.installer);
+        self.finisher.http3.set_ports(ports, &self.installer.fence);
     }
 
     /// Spares this member the tests for ARP proxies.
@@ -615,7 +619,7 @@ impl Executor {
                 announcer.verifier.acks.leave_out(connections.vip, &connections.next_hops);
                 finisher.forward(to, connections, interfaces);
             }
-            Action::ForwardHttp3(message) => finisher.forward_http3(&message, installer, interfaces),
+            Action::ForwardHttp3(message) => finisher.http3.forward(&message, interfaces),
             Action::StopForwarding { vip, to } => finisher.connections.send(Command::StopForwarding(vip, to)),
             // `perform` handles these, and the core thread ends after `Exit`.
             Action::Install { .. }

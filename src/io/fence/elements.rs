@@ -277,7 +277,7 @@ pub(crate) fn elements(
     Ok(parts.map(|parts| elements_in(&parts)))
 }
 
-/// Reads the keys in a set of another table, or none if it changes meanwhile. `set`: names of the table and of the set.
+/// Reads the keys in a set of another table. It may change meanwhile. `set`: names of the table and of the set.
 ///
 /// # Errors
 /// Also if there is no such set.
@@ -289,8 +289,11 @@ pub(crate) fn keys(
     let ask = |question: &mut Bytes| {
         question.text(NFTA_SET_ELEM_LIST_TABLE, set.0).text(NFTA_SET_ELEM_LIST_SET, set.1);
     };
-    let parts = socket.list(family, NFT_MSG_GETSETELEM, "read an nftables set", ask, |_| true)?;
-    Ok(elements_in(&parts.unwrap_or_default()).into_iter().map(|(key, _)| key).collect())
+    let mut parts = Vec::new();
+    socket.request(family, NFT_MSG_GETSETELEM, wire::NLM_F_DUMP, "read an nftables set", ask, |part| {
+        parts.push(part.to_vec());
+    })?;
+    Ok(elements_in(&parts).into_iter().map(|(key, _)| key).collect())
 }
 
 fn elements_in(parts: &[Vec<u8>]) -> Elements {

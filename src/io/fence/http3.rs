@@ -28,10 +28,11 @@
 use super::elements::{self, NFT_MSG_NEWSETELEM};
 use super::rules::{self, AddressOffset, DESTINATION, NFT_META_IIF, NFT_REG_1, SOURCE, UDP};
 use super::saved::OWNED_HTTP3_TABLE as NAME;
-use super::socket::Socket;
+use super::socket::{Refusal, Socket};
 use super::table::{self, Family, Hook, SetKind};
 use super::wire::{Batch, Bytes, address_bytes};
-use super::{AWAIT_TTL, FenceError, Layout, MAX_GUARDED, plain, socket};
+use super::writer::Writer;
+use super::{AWAIT_TTL, Layout, MAX_GUARDED, plain};
 use crate::io::sys::netlink::LOOPBACK;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -66,11 +67,9 @@ const STEP: &str = "add nftables rules for HTTP/3";
 /// After NAT, which may have led to a container.
 const POSTROUTING: Hook = Hook { name: "postrouting", number: 4, priority: 900, step: STEP };
 
-/// The tables of both families.
+/// The tables of both families. The socket of the fence's [`Writer`] owns them.
 #[derive(Debug, Default)]
 pub(super) struct Http3Table {
-    /// It owns the tables.
-    socket: Option<Socket>,
     /// The ports in the tables. A family without any has no table.
     ports: BTreeSet<SocketAddr>,
     /// The addresses whose packets are forwarded, each with that of its previous owner.
@@ -79,82 +78,75 @@ pub(super) struct Http3Table {
 
 impl Http3Table {
     /// Says on which ports of the VIPs this host listens. Known clients are kept.
-    pub(super) fn set_ports(&mut self, ports: &BTreeSet<SocketAddr>) -> Result<(), FenceError> {
-        let mut batch = Batch::begin(None);
-        for family in Family::BOTH {
-            let of_family = ports.iter().filter(|port| Family::of(port.ip()) == family);
-            let keys: Vec<_> = of_family.map(|port| elements::socket_key(*port)).collect();
-            batch.in_family(family.into(), |batch| {
-                match (has_family(&self.ports, family), keys.is_empty()) {
-                    (false, true) => return,
-                    (true, true) => return table::delete_table(batch, NAME),
-                    (false, false) => add_table(batch, family),
-                    (true, false) => elements::clear(batch, (NAME, PORTS)),
-                }
-                elements::add_keys(batch, (NAME, PORTS), &keys);
-            });
-        }
-        self.commit(batch)?;
+    pub(super) fn set_ports(
+        &mut self,
+        writer: &mut Writer,
+        ports: &BTreeSet<SocketAddr>,
+    ) -> Result<(), Refusal> {
+        writer.commit(|batch| {
+            for family in Family::BOTH {
+                batch.in_family(family.into(), |batch| self.replace_ports(batch, family, ports));
+            }
+        })?;
 
         self.ports.clone_from(ports);
         self.hops.retain(|addr, _| has_family(ports, Family::of(*addr)));
         Ok(())
     }
 
+    fn replace_ports(&self, batch: &mut Batch, family: Family, ports: &BTreeSet<SocketAddr>) {
+        let of_family = ports.iter().filter(|port| Family::of(port.ip()) == family);
+        let keys: Vec<_> = of_family.map(|port| elements::socket_key(*port)).collect();
+        match (has_family(&self.ports, family), keys.is_empty()) {
+            (false, true) => {}
+            (true, true) => table::delete_table(batch, NAME),
+            (false, false) => add_table(batch, family),
+            (true, false) => elements::clear(batch, (NAME, PORTS)),
+        }
+        elements::add_keys(batch, (NAME, PORTS), &keys);
+    }
+
     /// For [`AWAIT_TTL`], drops the packets of other hosts' connections to these addresses, unless they are forwarded.
-    pub(super) fn expect(&mut self, addrs: &[IpAddr]) -> Result<(), FenceError> {
-        let mut batch = Batch::begin(None);
-        for family in Family::BOTH {
-            let is_due = |addr: &&IpAddr| Family::of(**addr) == family && self.has_ports(**addr);
-            let awaited: Vec<_> = addrs.iter().filter(is_due).map(|addr| (*addr, AWAIT_TTL)).collect();
-            let keys: Vec<_> = awaited.iter().map(|(addr, _)| address_bytes(*addr)).collect();
-            batch.in_family(family.into(), |batch| {
-                elements::remove_keys(batch, (NAME, AWAITED), &keys);
-                elements::add_to_table(batch, (NAME, AWAITED), &awaited);
-            });
-        }
-        self.commit(batch)
-    }
-
-    /// Sends the packets of other hosts' connections to each address to its previous owner. `None`: no longer.
-    pub(super) fn forward(&mut self, hops: &[(IpAddr, Option<IpAddr>)]) -> Result<(), FenceError> {
-        let mut wanted = self.hops.clone();
-        let mut batch = Batch::begin(None);
-        for &(addr, hop) in hops {
-            let keys = [address_bytes(addr)];
-            batch.in_family(Family::of(addr).into(), |batch| {
-                if wanted.remove(&addr).is_some() {
-                    elements::delete_keys(batch, (NAME, FORWARDED), &keys);
-                    elements::delete_keys(batch, (NAME, HOPS), &keys);
-                }
-                let Some(hop) = hop.filter(|_| self.has_ports(addr)) else { return };
-                wanted.insert(addr, hop);
-                elements::add_keys(batch, (NAME, FORWARDED), &keys);
-                elements::add_message(batch, NFT_MSG_NEWSETELEM, (NAME, HOPS), |list| {
-                    elements::add_pair(list, &keys[0], &address_bytes(hop));
+    pub(super) fn expect(&self, writer: &mut Writer, addrs: &[IpAddr]) -> Result<(), Refusal> {
+        writer.commit(|batch| {
+            for family in Family::BOTH.into_iter().filter(|family| has_family(&self.ports, *family)) {
+                let of_family = addrs.iter().filter(|addr| Family::of(**addr) == family);
+                let awaited: Vec<_> = of_family.map(|addr| (*addr, AWAIT_TTL)).collect();
+                let keys: Vec<_> = awaited.iter().map(|(addr, _)| address_bytes(*addr)).collect();
+                batch.in_family(family.into(), |batch| {
+                    elements::remove_keys(batch, (NAME, AWAITED), &keys);
+                    elements::add_to_table(batch, (NAME, AWAITED), &awaited);
                 });
-            });
-        }
-        self.commit(batch)?;
+            }
+        })
+    }
 
-        self.hops = wanted;
+    /// Sends the packets of other hosts' connections to these addresses to their previous owners, and no others.
+    pub(super) fn forward(
+        &mut self,
+        writer: &mut Writer,
+        mut hops: BTreeMap<IpAddr, IpAddr>,
+    ) -> Result<(), Refusal> {
+        hops.retain(|addr, _| has_family(&self.ports, Family::of(*addr)));
+        writer.commit(|batch| {
+            for (addr, _) in self.hops.iter().filter(|(addr, hop)| hops.get(addr) != Some(hop)) {
+                batch.in_family(Family::of(*addr).into(), |batch| {
+                    elements::delete_keys(batch, (NAME, FORWARDED), &[address_bytes(*addr)]);
+                    elements::delete_keys(batch, (NAME, HOPS), &[address_bytes(*addr)]);
+                });
+            }
+            for (addr, hop) in hops.iter().filter(|(addr, hop)| self.hops.get(addr) != Some(hop)) {
+                batch.in_family(Family::of(*addr).into(), |batch| {
+                    elements::add_keys(batch, (NAME, FORWARDED), &[address_bytes(*addr)]);
+                    elements::add_message(batch, NFT_MSG_NEWSETELEM, (NAME, HOPS), |list| {
+                        elements::add_pair(list, &address_bytes(*addr), &address_bytes(*hop));
+                    });
+                });
+            }
+        })?;
+
+        self.hops = hops;
         Ok(())
-    }
-
-    fn has_ports(&self, addr: IpAddr) -> bool {
-        self.ports.range(SocketAddr::new(addr, 0)..=SocketAddr::new(addr, u16::MAX)).next().is_some()
-    }
-
-    fn commit(&mut self, batch: Batch) -> Result<(), FenceError> {
-        if batch.is_empty() {
-            return Ok(());
-        }
-
-        let socket = match &mut self.socket {
-            Some(socket) => socket,
-            none => none.insert(socket()?),
-        };
-        Ok(socket.commit(batch)?)
     }
 }
 

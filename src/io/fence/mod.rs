@@ -265,7 +265,7 @@ impl Fence {
 
     /// Says on which ports of the VIPs this host serves HTTP/3. While it finishes their connections, those packets pass too.
     pub fn set_http3(&mut self, ports: BTreeSet<SocketAddr>) -> Result<(), FenceError> {
-        if let Err(error) = self.http3.set_ports(&ports) {
+        if let Err(error) = self.http3.set_ports(&mut self.writer, &ports).map_err(FenceError::from) {
             tracing::warn!("a planned move ends the connections of HTTP/3: {error}");
             return Ok(());
         }
@@ -344,7 +344,7 @@ impl Fence {
         let end = clock::now() + AWAIT_TTL;
         let ends: Vec<_> =
             addrs.iter().map(|addr| (*addr, end.max(self.wanted.awaited_until(addr)))).collect();
-        self.hold_resets(&ends).and(self.http3.expect(addrs))
+        self.hold_resets(&ends)
     }
 
     /// Like [`Fence::expect_connections`], but each address has its own end, which replaces an earlier one.

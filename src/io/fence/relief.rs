@@ -7,8 +7,8 @@ use std::time::Duration;
 const MIN_GAP: Duration = Duration::from_millis(20);
 /// It only relieves the fence's thread if it wakes at least this often, as it does with the default timers.
 const MAX_GAP: Duration = Duration::from_millis(125);
-/// How long the fence's thread rests, after the core thread has kept that pace for as long.
-const REST_TIME: Duration = Duration::from_secs(1);
+/// It must have kept that pace for this long.
+const STEADY_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Relief {
@@ -34,11 +34,11 @@ impl Relief {
         is_due
     }
 
-    /// The fence's thread has polled. Returns how long it may rest. `None`: it must go on polling. `is_sound`: the fence needs no repair.
-    pub(super) fn rest(&mut self, is_sound: bool, now: Instant) -> Option<Duration> {
-        let is_steady = now.since(self.woke_at) <= MAX_GAP && now.since(self.steady_since) >= REST_TIME;
-        self.is_resting = is_sound && is_steady;
-        self.is_resting.then_some(REST_TIME)
+    /// The fence's thread has polled, and could rest for this time. Returns `None` if it must go on polling.
+    pub(super) fn rest(&mut self, time: Option<Duration>, now: Instant) -> Option<Duration> {
+        let is_steady = now.since(self.woke_at) <= MAX_GAP && now.since(self.steady_since) >= STEADY_TIME;
+        self.is_resting = time.is_some() && is_steady;
+        time.filter(|_| is_steady)
     }
 
     /// The fence's thread is being woken.
@@ -50,6 +50,8 @@ impl Relief {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const REST: Option<Duration> = Some(Duration::from_secs(1));
 
     fn at(millis: u64) -> Instant {
         Instant::from_micros(1_000_000 + millis * 1000)
@@ -67,7 +69,7 @@ mod tests {
     #[test]
     fn core_thread_polls_while_the_other_one_rests() {
         let mut relief = after_wakes(100);
-        assert_eq!(relief.rest(true, at(2050)), Some(REST_TIME));
+        assert_eq!(relief.rest(REST, at(2050)), REST);
         assert_eq!([2100, 2101, 2200].map(|now| relief.on_wake(at(now))), [true, false, true]);
 
         relief.end_rest();
@@ -76,8 +78,8 @@ mod tests {
 
     #[test]
     fn thread_only_rests_beside_a_steady_core_thread_and_a_sound_fence() {
-        assert_eq!(after_wakes(200).rest(true, at(2001)), None, "long timers");
-        assert_eq!(after_wakes(100).rest(true, at(2200)), None, "the core thread hangs");
-        assert_eq!(after_wakes(100).rest(false, at(2001)), None, "a repair has failed");
+        assert_eq!(after_wakes(200).rest(REST, at(2001)), None, "long timers");
+        assert_eq!(after_wakes(100).rest(REST, at(2200)), None, "the core thread hangs");
+        assert_eq!(after_wakes(100).rest(None, at(2001)), None, "a repair has failed");
     }
 }

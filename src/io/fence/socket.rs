@@ -115,7 +115,7 @@ impl Socket {
 
     /// Sends a request, and passes the answers to `found`: one, unless it requests a list. Returns false if the list
     /// changed while it was read.
-    fn request(
+    pub(super) fn request(
         &mut self,
         family: TableFamily,
         kind: u8,

@@ -23,7 +23,7 @@ use crate::io::sys::patience;
 use crate::io::sys::sockets::Ports;
 use crate::io::sys::{clock, realtime};
 use haclusterd_proto::MacAddr;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -44,6 +44,9 @@ const OPEN_TIMEOUT_PER_ENTRY: Duration = Duration::from_micros(100);
 const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval at which the ruleset's generation is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same while the core thread reads it too. If that hangs, an owner polls again before its lease ends.
+const OWNER_REST: Duration = Duration::from_millis(250);
+const BACKUP_REST: Duration = Duration::from_secs(1);
 /// The same while repairs keep failing.
 const REPAIR_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -320,9 +323,14 @@ impl FenceThread {
         self.queue(None, |fence| fence.set_http3(ports));
     }
 
-    /// Sends the HTTP/3 packets of other hosts' connections to each address to its previous owner. `None`: no longer.
-    pub(crate) fn forward_http3(&self, hops: Vec<(IpAddr, Option<IpAddr>)>) {
-        self.queue(None, move |fence| fence.http3.forward(&hops));
+    /// For a moment, drops the HTTP/3 packets of other hosts' connections. Call this before [`FenceThread::open`], which waits for both.
+    pub(crate) fn expect_http3(&self, addrs: Vec<IpAddr>) {
+        self.queue(None, move |fence| Ok(fence.http3.expect(&mut fence.writer, &addrs)?));
+    }
+
+    /// Sends those packets of each address to its previous owner. This replaces the last call.
+    pub(crate) fn forward_http3(&self, hops: BTreeMap<IpAddr, IpAddr>) {
+        self.queue(None, move |fence| Ok(fence.http3.forward(&mut fence.writer, hops)?));
     }
 
     /// Lets these addresses take no new connections, shortly before they are closed.
@@ -420,14 +428,21 @@ fn run(fence: &Mutex<Fence>, inbox: &Receiver<Command>, counters: &Counters) {
             Ok(Command::Run(job, answer)) => run_job(fence, counters, job, answer),
             Ok(Command::Poll) | Err(RecvTimeoutError::Timeout) => {
                 let delay = poll(fence, counters, &mut failed_polls);
-                let is_sound = failed_polls == 0 && !locked(fence).writer.is_damaged();
+                let rest = if failed_polls == 0 { longest_rest(&locked(fence)) } else { None };
 
                 let now = clock::now();
-                poll_at = now + locked(&counters.relief).rest(is_sound, now).unwrap_or(delay);
+                poll_at = now + locked(&counters.relief).rest(rest, now).unwrap_or(delay);
             }
             Ok(Command::End) | Err(RecvTimeoutError::Disconnected) => return,
         }
     }
+}
+
+/// How long this thread may leave the polls to the core thread. `None`: not at all.
+fn longest_rest(fence: &Fence) -> Option<Duration> {
+    let is_open = fence.wanted.last_end().is_some() || fence.wanted.finishing_interfaces().next().is_some();
+    let rest = if is_open { OWNER_REST } else { BACKUP_REST };
+    (!fence.writer.is_damaged()).then_some(rest)
 }
 
 fn run_job(fence: &Mutex<Fence>, counters: &Counters, job: Job, answer: Answer) {

@@ -2,6 +2,7 @@
 
 use super::connections::{Command, ConnectionThread};
 use super::forwarder::Way;
+use super::http3::Http3Vips;
 use super::loopback_arp::LoopbackArp;
 use super::ports::FinishPorts;
 use crate::config::Config;
@@ -13,10 +14,10 @@ use crate::io::host::batch::Batch;
 use crate::io::host::installer::Installer;
 use crate::io::host::interfaces::Interfaces;
 use crate::io::sys::clock;
-use haclusterd_proto::cluster::{Connections, Http3};
+use haclusterd_proto::cluster::Connections;
 use haclusterd_proto::{NodeId, VipId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -41,10 +42,7 @@ pub(crate) struct Finisher {
     resetting: BTreeMap<VipId, Instant>,
     /// The addresses that each VIP had when it was removed. Its kept connections still have them.
     last_addresses: BTreeMap<VipId, BTreeSet<IpAddr>>,
-    /// The addresses on which this host serves HTTP/3. They may have connections that no list shows.
-    with_http3: BTreeSet<IpAddr>,
-    /// The addresses whose HTTP/3 this host forwards. A new configuration may no longer have their VIP.
-    forwarded_http3: BTreeMap<VipId, Vec<IpAddr>>,
+    pub http3: Http3Vips,
     /// The addresses that were ever removed. The daemon can end before the thread has reset their connections.
     pub removed: BTreeSet<IpAddr>,
 }
@@ -61,8 +59,7 @@ impl Finisher {
             until: Instant::default(),
             resetting: BTreeMap::new(),
             last_addresses: BTreeMap::new(),
-            with_http3: BTreeSet::new(),
-            forwarded_http3: BTreeMap::new(),
+            http3: Http3Vips::default(),
             removed: BTreeSet::new(),
         };
         finisher.reconfigure(config);
@@ -339,7 +336,7 @@ impl Finisher {
             // Until the next owner has announced a gateway, its clients need this host's routes.
             let is_plain =
                 interfaces.vip(*id).is_some_and(|vip| vip.routes.is_empty() && vip.rules.is_empty());
-            is_plain && addrs.iter().all(|addr| unused.contains(addr) && !self.with_http3.contains(addr))
+            is_plain && addrs.iter().all(|addr| unused.contains(addr) && !self.http3.is_served(addr))
         });
         if to_remove.is_empty()
             || !installer.fence.silence(to_remove.values().flatten().copied().collect()).await
@@ -427,29 +424,6 @@ impl Finisher {
             let way = Way { ifindex: link.index, is_neighbor };
             self.connections.send(Command::Forward { to, way, connections });
         }
-    }
-
-    /// Says on which ports of the VIPs this host serves HTTP/3.
-    pub(crate) fn set_http3(&mut self, ports: BTreeSet<SocketAddr>, installer: &Installer) {
-        self.with_http3 = ports.iter().map(SocketAddr::ip).collect();
-        installer.fence.set_http3(ports);
-    }
-
-    /// Performs [`Action::ForwardHttp3`](crate::engine::Action::ForwardHttp3). Packets only go to a neighbor: a router would send them back.
-    pub(crate) fn forward_http3(&mut self, message: &Http3, installer: &Installer, interfaces: &Interfaces) {
-        let before = self.forwarded_http3.remove(&message.vip).unwrap_or_default();
-        let mut hops: BTreeMap<IpAddr, Option<IpAddr>> =
-            before.into_iter().map(|addr| (addr, None)).collect();
-
-        if let Some((vip, link)) = interfaces.vip_and_link(message.vip) {
-            for hop in message.next_hops.iter().filter(|hop| interfaces.is_neighbor(link.index, hop)) {
-                for addr in vip.ips().filter(|addr| addr.is_ipv4() == hop.is_ipv4()) {
-                    hops.insert(addr, Some(*hop));
-                    self.forwarded_http3.entry(vip.id).or_default().push(addr);
-                }
-            }
-        }
-        installer.fence.forward_http3(hops.into_iter().collect());
     }
 }
 
