@@ -289,3 +289,23 @@ fn shared_files_outlast_an_upgrade_and_a_rollback() {
         assert_eq!(on_backup(&lab, page), "2");
     });
 }
+
+#[test]
+fn previous_owner_does_not_wait_for_http3_that_an_old_owner_cannot_forward() {
+    in_parallel(|| {
+        if !is_built() {
+            return;
+        }
+        let mut lab = old_cluster(THREE);
+        crate::quic::start_server(lab.net, 1);
+        install(&mut lab, 1, &own_program());
+        let client = crate::quic::Client::connect(lab.net, lab.vip[0], timing::PATIENCE).unwrap();
+        assert_eq!(client.request(Duration::ZERO, timing::PATIENCE), Ok("lb1".into()));
+
+        // With a new owner that forwards, this would take 30 s.
+        let output = lab.nodes[0].must(&["standby", "--timeout", "20s"]);
+        assert!(!output.contains("stopped waiting"), "{output}");
+        lab.until_owned_by(2);
+        assert_eq!(super::status(&lab, 2)["counters"]["messages_malformed"], 0);
+    });
+}
