@@ -8,6 +8,7 @@ use ring::hmac;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use std::error::Error;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
@@ -19,6 +20,8 @@ const NAME: &str = "web.example";
 const PART: [u8; 5000] = [b'.'; 5000];
 const PART_TIME: Duration = Duration::from_millis(50);
 
+/// No port is used twice. A host that has owned the VIP lately would take the later connection for its own.
+static NEXT_PORT: AtomicU16 = AtomicU16::new(10_000);
 static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap());
 static CERTIFICATE: LazyLock<rcgen::CertifiedKey<rcgen::KeyPair>> =
@@ -71,7 +74,7 @@ impl Client {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(CERTIFICATE.cert.der().clone()).unwrap();
         let config = ClientConfig::with_root_certificates(Arc::new(roots)).unwrap();
-        let endpoint = endpoint(net, CLIENT, 0, None);
+        let endpoint = endpoint(net, CLIENT, NEXT_PORT.fetch_add(1, Ordering::Relaxed), None);
 
         within(patience, async {
             Ok(Client(endpoint.connect_with(config, SocketAddr::new(to, PORT), NAME)?.await?))

@@ -231,7 +231,7 @@ fn measure<S: System>(system: &mut S, cases: &[Case<S>]) -> Results {
             let noticed = results.entry(*name).or_default();
             noticed.lost += clients.into_iter().filter_map(|client| client.join().unwrap().err()).count();
             for client in http3 {
-                let delay = client.join().unwrap().ok();
+                let delay = client.join().unwrap().inspect_err(|why| println!("{name}: {why}")).ok();
                 noticed.lost_of_http3 += usize::from(delay.is_none());
                 noticed.delay_of_http3 = noticed.delay_of_http3.max(delay);
             }
