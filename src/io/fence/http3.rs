@@ -32,7 +32,7 @@ use super::socket::{Refusal, Socket};
 use super::table::{self, Family, Hook, SetKind};
 use super::wire::{Batch, Bytes, address_bytes};
 use super::writer::Writer;
-use super::{AWAIT_TTL, Layout, MAX_GUARDED, plain};
+use super::{AWAIT_TTL, MAX_GUARDED, plain};
 use crate::io::sys::netlink::LOOPBACK;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -262,7 +262,8 @@ fn add_incoming_chains(batch: &mut Batch, family: Family) {
         rules::limit_to_one_hop(list, family);
         DESTINATION.load(list, family);
         rules::look_up(list, HOPS, NFT_REG_1, NFT_REG_1);
-        Layout::Ip.tables().forward(list, family);
+        rules::copy_by_same_interface(list);
+        rules::drop_packet(list);
     });
     add(&|list| {
         require_address_in(list, AWAITED);

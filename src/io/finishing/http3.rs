@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn balanced_port_is_left_out() {
-        let service = "[[service]]\naddress = '10.0.0.9:443'\nprotocol = 'udp'\n\
+        let service = "[[service]]\naddresses = ['10.0.0.9:443']\nprotocol = 'udp'\nmethod = 'nat'\n\
                        [[service.server]]\naddress = '10.0.0.50:443'";
         assert_eq!(served(&format!("finish = '1m'\n{service}"), &["[::]:443"]), ["[fd00::9]:443"]);
     }

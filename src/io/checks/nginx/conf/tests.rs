@@ -72,7 +72,7 @@ fn configuration_with_several_sites_is_read() {
         worker_connections: 4096,
         endpoints: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
         http_sockets: endpoints(&["0.0.0.0:80", "[::]:80", "0.0.0.0:443", "192.0.2.80:8443"]),
-        quic_sockets: Vec::new(),
+        quic_sockets: endpoints(&["0.0.0.0:443"]),
         has_server: true,
         outline: Arc::default(),
     };
