@@ -172,8 +172,9 @@ pub(super) fn current_workers(children: &[u32]) -> Vec<u32> {
 /// Like [`stat`], but `None` unless this child of the master is a worker that still accepts connections.
 pub(in crate::io::checks) fn accepting(child: u32) -> Option<Stat> {
     let stat = stat(child).filter(|stat| stat.state != State::Exited)?;
+    // A process that exits loses its title before its state shows that.
     let title = title(child);
-    (!OTHER_TITLES.iter().any(|other| title.contains(other))).then_some(stat)
+    (!title.is_empty() && !OTHER_TITLES.iter().any(|other| title.contains(other))).then_some(stat)
 }
 
 /// Returns the last whole set among these workers with their start times. A smaller number of new workers has only
