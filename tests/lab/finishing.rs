@@ -335,7 +335,7 @@ fn connections_survive_if_the_fence_is_late() {
         let lab = form();
         let clients = start_clients(&lab);
 
-        let mut tracer = lab.nodes[0].delay_thread("fence", Duration::from_millis(50));
+        let mut tracer = lab.nodes[0].delay_fence(Duration::from_millis(50));
         lab.nodes[0].must(&["standby"]);
         tracer.kill().unwrap();
         tracer.wait().unwrap();

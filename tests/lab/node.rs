@@ -247,9 +247,10 @@ impl Node {
             vec!["env".into(), format!("LD_PRELOAD={}", library.display()), format!("SYNC_MS={ms}")];
     }
 
-    /// Lets this thread of the daemon wake late, as if its processor stood still. The caller ends the returned process.
-    pub fn delay_thread(&self, name: &str, delay: Duration) -> Child {
-        self.trace_thread(name, &format!("inject=futex:delay_exit={}", delay.as_micros()))
+    /// Lets the fence's next change of addresses begin late, as if its processor stood still. The caller ends the returned process.
+    pub fn delay_fence(&self, delay: Duration) -> Child {
+        // Such a change first asks for the names of the interfaces.
+        self.trace_thread("fence", &format!("inject=ioctl:delay_enter={}:when=1", delay.as_micros()))
     }
 
     /// Changes the ruleset, and lets the fence's next request wait as if that had kept the ruleset locked.
