@@ -106,7 +106,7 @@ impl Engine {
             resumes: self.election.lease.resumes(to),
             held_down_ms: u32::try_from(self.node.health.held_down(None, now).as_millis())
                 .unwrap_or(u32::MAX),
-            unhealthy: self.view(now).own().standing().failure.is_some(),
+            unhealthy: self.view(now).standing().failure.is_some(),
             pause_s: match self.election.voters.is_voter(to) {
                 _ if self.node.yields_since.is_some() => Advert::STOPPING,
                 true if self.pacing.pace == Pace::Spare => Advert::SPARE_PAUSE_S,

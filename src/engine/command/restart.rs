@@ -76,7 +76,7 @@ impl Engine {
         let mut held = self.vips.iter().filter(|vip| vip.held_term().is_some());
         let can_keep = self.election.voters.mode() != Mode::Quorum
             || self.election.timers.lease >= MIN_RESTART_LEASE
-            || held.any(|vip| vip.rank_now(&self.view(now)).rivals().all(|rival| !rival.health.is_sound()));
+            || held.any(|vip| vip.rank_now(&self.view(now)).rivals().all(|rival| !rival.fit.is_sound()));
         can_keep && !self.node.is_stopping()
     }
 

@@ -34,7 +34,7 @@ pub(crate) struct Trial {
 fn has_successor(vip: &Vip, ready: bool, view: &View) -> bool {
     let ranking = vip.rank_now(view);
     Outlook::present(view).first_without(Some(view.me()), &ranking, ready).is_some_and(|place| {
-        place.health.failure() <= ranking.own().health.failure()
+        place.fit.failure() <= ranking.own().fit.failure()
             && vip.fitness(view).loss(Some(view.me()), place.node).is_none()
     })
 }

@@ -67,7 +67,7 @@ impl<'a> Forecaster<'a> {
             match served {
                 Served::Vip(vip) => {
                     row.unfit_nodes = self.unfit_nodes(vip, owner, &nodes, &present);
-                    row.owner_answers = view.of(owner).answers_anyway(vip.id(), vip.config().tracks());
+                    row.owner_answers = vip.fitness(view).fit(owner).answers_anyway;
                 }
                 Served::Router(router) if present.server(served) == Server::Nobody => {
                     row.owner_failure = Some(Degree::Down);

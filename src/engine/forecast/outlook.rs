@@ -1,6 +1,6 @@
 //! Which node would serve a VIP if some nodes failed or stopped. All claims about the future come from here.
 
-use crate::view::View;
+use crate::view::{Fit, View};
 use crate::vip::Vip;
 use crate::vip::ranking::{Place, Ranking};
 use crate::vrrp::routers::RouterState;
@@ -83,14 +83,9 @@ impl<'a> Outlook<'a> {
 
     /// The host that would answer the clients.
     pub(crate) fn server(&self, served: Served) -> Server {
-        let tracks = match served {
-            Served::Vip(vip) => vip.config().tracks(),
-            Served::Router(router) => router.tracks(),
-        };
-
         // G11: a missing router is an outage now, but no reason against stopping a node.
         match self.server_by_rank(served) {
-            Server::Node(node) if self.lost.is_empty() && self.view.of(node).has_excused_outage(tracks) => {
+            Server::Node(node) if self.lost.is_empty() && served.fit(node, self.view).has_excused_outage => {
                 Server::Nobody
             }
             server => server,
@@ -102,7 +97,7 @@ impl<'a> Outlook<'a> {
         match (served, owner) {
             (_, Server::Outsider(_)) => owner,
             (Served::Router(router), Server::Node(node)) if !self.lost.contains(&node) => {
-                if router.is_dead_on(node, view) { Server::Nobody } else { owner }
+                if router.fit(node, view).is_dead_by_checks() { Server::Nobody } else { owner }
             }
             (Served::Vip(vip), Server::Node(node)) if self.gets_lease(node) => {
                 let ranking = vip.ranking(view);
@@ -134,7 +129,7 @@ impl<'a> Outlook<'a> {
                     rank.priority.is_some() && self.remains(*node) && Server::Node(*node) != owner
                 });
                 match backups.max() {
-                    Some((_, node)) if router.is_dead_on(node, view) => Server::Nobody,
+                    Some((_, node)) if router.fit(node, view).is_dead_by_checks() => Server::Nobody,
                     Some((_, node)) => Server::Node(node),
                     None if ranks(router, view).count() > 1 => Server::Nobody,
                     None => Server::Unknown,
@@ -159,7 +154,7 @@ impl<'a> Outlook<'a> {
     ) -> Option<Place> {
         for place in &ranking.without(|other| Some(other) == node || self.lost.contains(&other)) {
             // The operator's weights can put a dead node first. It takes a free VIP even if it accepts no handover.
-            if place.health.service() == Service::Dead && self.could_take_over(place, false) {
+            if place.fit.service() == Service::Dead && self.could_take_over(place, false) {
                 return None;
             }
             if ranking.would_serve(place) && self.could_take_over(place, ready) {
@@ -217,6 +212,13 @@ impl Served<'_> {
                     .find(|(rank, node)| rank.address == Some(advert.source) && view.is_alive(*node));
                 member.map_or(Server::Outsider(advert.source), |(_, node)| Server::Node(node))
             }
+        }
+    }
+
+    fn fit(self, node: NodeId, view: &View) -> Fit {
+        match self {
+            Served::Vip(vip) => vip.fitness(view).fit(node),
+            Served::Router(router) => router.fit(node, view),
         }
     }
 

@@ -85,7 +85,7 @@ impl<'a> MemberList<'a> {
             base_priority: record.base_priority,
             priority: record.priority,
             hold_down_ms: (!held_down.is_zero()).then_some(ms(held_down)),
-            failure: peer.failure(),
+            failure: self.view.failure_of(peer),
             sites: self.view.node.sites.overview.member(node).cloned(),
             awaits_results: state == MemberState::Alive && awaits_results(node, self.vips, self.view),
             unchanged_ms: ms(self.view.now.since(peer.changed_at())),

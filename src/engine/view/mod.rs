@@ -4,9 +4,11 @@
 //! outbox. So these facts stay the same during a step. [`View::of`] returns [`PeerFacts`] for this node as for any other. So a
 //! rule is written once for all nodes, and need not know which message has brought a fact, or when that fact expires.
 
+mod fit;
 mod peer_facts;
 mod vip_facts;
 
+pub(crate) use fit::{Evidence, Fit, Severity};
 pub(crate) use peer_facts::{Fingerprint, PeerFacts};
 pub(crate) use vip_facts::Facts;
 

@@ -1,4 +1,4 @@
-//! What is true of one node now. Only this file knows where each fact comes from, and how long it counts.
+//! What is true of one node now. Only this file knows how long each fact counts. [`Fit`](super::Fit) says what they mean for a VIP.
 //!
 //! | Source | Facts | Counts |
 //! |---|---|---|
@@ -14,16 +14,13 @@
 
 use super::View;
 use crate::election::peers::Peer;
-use crate::interface::VipConfig;
 use crate::interface::checks::Track;
 use crate::node::STARTUP_TIMEOUT;
-use crate::node::health::Trust;
-use crate::node::history;
 use crate::reach::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
-use haclusterd_proto::control::{Degree, Health, MemberState};
-use haclusterd_proto::findings::{Finding, Findings, Standing};
+use haclusterd_proto::control::{Health, MemberState};
+use haclusterd_proto::findings::Findings;
 use haclusterd_proto::member::{CheckState, MemberRecord};
 use haclusterd_proto::ports::{Grade, PortState};
 use haclusterd_proto::reach::{Access, PortTest, Reach};
@@ -46,7 +43,7 @@ pub(crate) struct PeerFacts<'a> {
     node: NodeId,
     /// `None`: it is this node, or nothing has arrived from it.
     peer: Option<&'a Peer>,
-    view: &'a View<'a>,
+    pub(super) view: &'a View<'a>,
 }
 
 /// The facts that can change without a message, in a form that is quick to compare.
@@ -76,7 +73,7 @@ impl<'a> PeerFacts<'a> {
             self.is_relayed(),
             self.has_left(),
             self.has_old_voters(),
-            self.peer.is_some_and(Peer::is_unhealthy),
+            self.is_unhealthy(),
             !self.held_down().is_zero(),
             self.findings().is_some(),
             self.reach().is_some(),
@@ -268,17 +265,9 @@ impl<'a> PeerFacts<'a> {
         self.record()?.checks.iter().find(|check| check.name == name && check.health == Health::Failed)
     }
 
-    /// How badly its checks fail, also if that only lowers its priority.
-    pub(crate) fn failure(self) -> Option<Degree> {
-        if self.is_me() {
-            return self.view.node.health.checks.failure(None);
-        }
-        if let Some(degree) = self.standing().failure {
-            return Some(degree);
-        }
-
-        let (findings, _) = self.findings()?;
-        findings.checks.iter().filter_map(|finding| finding.failure).max()
+    /// What its last advert says.
+    pub(super) fn is_unhealthy(self) -> bool {
+        self.peer.is_some_and(Peer::is_unhealthy)
     }
 
     /// How long it will still be in hold-down for any VIP. Zero: it is not.
@@ -290,90 +279,7 @@ impl<'a> PeerFacts<'a> {
         }
     }
 
-    /// How well it can serve a VIP that names no checks.
-    pub(crate) fn standing(self) -> Standing {
-        if self.is_me() {
-            return self.own_standing(None, self.view.priority.is_none());
-        }
-
-        // Findings travel apart from adverts, and can be lost. They only add details to what the advert says.
-        let advertised = self.advertised_standing();
-        match self.findings() {
-            Some((findings, _)) if findings.standing.failure.is_some() == advertised.failure.is_some() => {
-                Standing { is_held_down: advertised.is_held_down, ..findings.standing }
-            }
-            _ => advertised,
-        }
-    }
-
-    /// How well it can serve this VIP. `trust` only concerns this node's checks.
-    pub(crate) fn standing_for(self, vip: &VipConfig, trust: Trust) -> Standing {
-        let standing = self.standing_by_checks(vip, trust);
-        if self.grade(vip.id) == Grade::Dead {
-            return Standing { failure: Some(Degree::Down), is_last_resort: true, ..standing };
-        }
-        standing
-    }
-
-    fn standing_by_checks(self, vip: &VipConfig, trust: Trust) -> Standing {
-        if self.is_me() {
-            let node = self.view.node;
-            let priority = node.health.priority(node.config.base(), vip.tracks(), trust);
-            return self.own_standing(vip.tracks(), priority.is_none());
-        }
-
-        let Some(tracks) = vip.tracks() else { return self.standing() };
-        if let Some((findings, _)) = self.findings() {
-            return findings.of_vip(vip.id);
-        }
-
-        let mut standing = self.advertised_standing();
-        if !tracks.iter().any(|track| self.failed_check(&track.check).is_some()) {
-            standing.failure = None;
-        }
-        standing
-    }
-
-    /// With `strict_health = false`, this node is only unhealthy if the checks leave it no priority.
-    fn own_standing(self, tracks: Option<&[Track]>, is_last_resort: bool) -> Standing {
-        let View { node, now, .. } = *self.view;
-        let counts = node.config.strict_health || is_last_resort;
-
-        Standing {
-            failure: if counts { node.health.checks.failure(tracks) } else { None },
-            is_last_resort,
-            is_held_down: !node.health.held_down(tracks, now).is_zero(),
-        }
-    }
-
-    /// All that is known without findings. They can be lost, and voters relay none.
-    fn advertised_standing(self) -> Standing {
-        Standing {
-            failure: self.peer.is_some_and(Peer::is_unhealthy).then_some(Degree::Down),
-            is_last_resort: self.record().is_some_and(|record| record.priority.is_none()),
-            is_held_down: !self.held_down().is_zero(),
-        }
-    }
-
-    /// Whether it has reported how badly the VIP's checks fail.
-    pub(crate) fn details_failure(self, vip: VipId) -> bool {
-        self.is_me() || self.findings().is_some_and(|(findings, _)| findings.of_vip(vip).failure.is_some())
-    }
-
     // The checks of one VIP or virtual router, which names these `tracks`.
-
-    /// The worst degree in which a check of the VIP fails there, whatever its weight and `strict_health` say.
-    pub(crate) fn worst_degree(self, tracks: Option<&[Track]>) -> Option<Degree> {
-        if self.is_me() {
-            return self.view.node.health.checks.worst_degree(tracks);
-        }
-
-        if let Some((findings, _)) = self.findings() {
-            let counted = findings.checks.iter().filter(|finding| self.counts(&finding.check, tracks));
-            return counted.filter_map(|finding| finding.failure).max();
-        }
-        self.check_of(tracks, Health::Failed).map(|_| Degree::Down)
-    }
 
     /// When a failed check of the VIP has last recovered on another node. While its record still has the failure, that is `otherwise`,
     /// because adverts can be faster. `None`: no check has failed.
@@ -391,14 +297,6 @@ impl<'a> PeerFacts<'a> {
         self.peer?.started_at()
     }
 
-    /// Whether a check of the VIP has no result there.
-    pub(crate) fn lacks_result(self, tracks: Option<&[Track]>) -> bool {
-        if self.is_me() {
-            return self.view.node.health.checks.health_of(tracks) == Health::Unknown;
-        }
-        self.check_of(tracks, Health::Unknown).is_some()
-    }
-
     /// What another node reports against the VIP. `None`: nothing, or only a check that does not count for it.
     pub(crate) fn problem(self, tracks: Option<&[Track]>) -> Option<&'a str> {
         let record = self.record()?;
@@ -413,57 +311,17 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// Another node's first check that counts for the VIP, and has this result.
-    fn check_of(self, tracks: Option<&[Track]>, health: Health) -> Option<&'a CheckState> {
+    pub(super) fn check_of(self, tracks: Option<&[Track]>, health: Health) -> Option<&'a CheckState> {
         let mut found = self.record()?.checks.iter().filter(|check| check.health == health);
         found.find(|check| self.counts(&check.name, tracks) && (tracks.is_some() || !check.is_missing()))
     }
 
     /// Whether a failure of the check with this name counts against the VIP.
-    fn counts(self, check: &str, tracks: Option<&[Track]>) -> bool {
+    pub(super) fn counts(self, check: &str, tracks: Option<&[Track]>) -> bool {
         match tracks {
             Some(tracks) => tracks.iter().any(|track| track.check == check && track.reverse != Some(true)),
             None => !self.view.node.health.is_role(check),
         }
-    }
-
-    /// Whether the VIP's service answers there although a check is down, for example that of its log disk.
-    pub(crate) fn answers_anyway(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
-        let View { node, now, .. } = *self.view;
-        if self.is_me() {
-            return node.shows_answers(vip, tracks, now);
-        }
-
-        // Voters relay no readiness, so that of a relayed node may be old.
-        self.is_alive()
-            && self.grade(vip) != Grade::Dead
-            && self.readiness().is_some_and(|readiness| readiness.answers.binary_search(&vip).is_ok())
-    }
-
-    /// G11: whether a check without a weight gets no answer from its gateway. It counts as passed, except for the verdict.
-    pub(crate) fn has_excused_outage(self, tracks: Option<&[Track]>) -> bool {
-        if self.is_me() {
-            return self.view.node.health.checks.has_excused_outage(tracks);
-        }
-
-        let Some((findings, _)) = self.findings() else { return false };
-        let mut excused =
-            findings.checks.iter().filter(|it| it.failure.is_none() && history::has_failed_last(it));
-
-        excused.any(|Finding { check, .. }| {
-            let weight = tracks
-                .into_iter()
-                .flatten()
-                .find(|track| track.check == *check)
-                .and_then(|track| track.weight);
-            let is_essential =
-                |state: &CheckState| weight.map_or(state.priority_change.is_none(), |weight| weight == 0);
-            self.counts(check, tracks) && self.failed_check(check).is_some_and(is_essential)
-        })
-    }
-
-    /// Whether its checks show that the service of this VIP or virtual router is down.
-    pub(crate) fn is_service_dead(self, vip: VipId, tracks: Option<&[Track]>) -> bool {
-        self.worst_degree(tracks) == Some(Degree::Down) && !self.answers_anyway(vip, tracks)
     }
 
     /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.
@@ -540,7 +398,7 @@ impl<'a> PeerFacts<'a> {
     }
 
     /// A failed node keeps its readiness, so that it is still known as the backup of its virtual routers.
-    fn readiness(self) -> Option<&'a Readiness> {
+    pub(super) fn readiness(self) -> Option<&'a Readiness> {
         if self.is_me() {
             return Some(&self.view.node.readiness);
         }

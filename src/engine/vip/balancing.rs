@@ -95,7 +95,7 @@ fn node_servers(
     view: &View,
 ) -> Vec<NodeServer> {
     // If all nodes have a flaw, one node alone would serve clients no better.
-    let is_any_healthy = ranking.places().iter().any(|place| place.health.is_sound());
+    let is_any_healthy = ranking.places().iter().any(|place| place.fit.is_sound());
     let mut servers = Vec::new();
 
     for peer in view.active() {
@@ -106,7 +106,7 @@ fn node_servers(
             None => continue,
         };
         let is_used = ranking.place(node).is_some_and(|place| {
-            place.health.is_sound() || (!is_any_healthy && place.health.service() == Service::Impaired)
+            place.fit.is_sound() || (!is_any_healthy && place.fit.service() == Service::Impaired)
         });
 
         for &(_, address) in addresses.iter().filter(|(id, _)| *id == vip) {

@@ -33,7 +33,7 @@ impl SharedConditions {
             voters: election.voters.stamp(),
             admits_new_owners: view.admits_new_owners(),
             priority: view.priority,
-            unhealthy: view.own().standing().failure.is_some(),
+            unhealthy: view.standing().failure.is_some(),
             held_down: !view.own().held_down().is_zero(),
             is_handing_over: node.is_handing_over(),
             standby: node.standby,

@@ -95,10 +95,10 @@ impl Vip {
             only: self.config.only.clone(),
             owner_failure: ranking
                 .owner()
-                .map(|owner| owner.health.standing)
+                .map(|owner| owner.fit.standing)
                 .filter(|standing| standing.is_last_resort)
                 .and_then(|standing| standing.failure)
-                .max(owner.filter(|node| self.has_excused_outage(*node, view)).map(|_| Degree::Down)),
+                .max(owner.filter(|node| fitness.fit(*node).has_excused_outage).map(|_| Degree::Down)),
             priorities: ranking.priorities(),
             ranking: self.with_excused_outages(ranking.ranks(), ranking, view),
             unowned_ms: owner.is_none().then(|| ms(now.since(self.ownership.since()))),
@@ -137,18 +137,15 @@ impl Vip {
     /// G11, T3: these nodes rank as if their gateway answered, or their ports were open, but clients are not served.
     fn with_excused_outages(&self, mut ranks: Arc<[Rank]>, ranking: &Ranking, view: &View) -> Arc<[Rank]> {
         let owner = ranking.owner().map(|owner| owner.node);
-        let closed = owner.filter(|owner| self.fitness(view).closure(*owner) == Some(Closure::Outage));
+        let fitness = self.fitness(view);
+        let closed = owner.filter(|owner| fitness.closure(*owner) == Some(Closure::Outage));
 
         for (at, place) in ranking.places().iter().enumerate() {
-            if self.has_excused_outage(place.node, view) || Some(place.node) == closed {
+            if fitness.fit(place.node).has_excused_outage || Some(place.node) == closed {
                 Arc::make_mut(&mut ranks)[at].service = Service::Dead;
             }
         }
         ranks
-    }
-
-    fn has_excused_outage(&self, node: NodeId, view: &View) -> bool {
-        view.of(node).has_excused_outage(self.config.tracks())
     }
 
     /// A host that keeps answering for the VIP although it must not. With a virtual router, any host may be the master.

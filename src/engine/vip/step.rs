@@ -213,12 +213,12 @@ impl Vip {
         }
 
         if self.leftovers.is_finishing() || self.leftovers.is_kept() {
+            let fit = self.fitness(view).fit(view.me());
             let conditions = finishing::Conditions {
                 contact_until: Decider::of(view).contact_until(view),
                 is_healthy: self.fitness(view).is_served_well(),
-                is_down: self.fitness(view).standing(view.me()).failure == Some(Degree::Down)
-                    && !self.checks(view).is_closing(),
-                answers_anyway: view.own().answers_anyway(self.id(), self.config.tracks()),
+                is_down: fit.standing.failure == Some(Degree::Down) && !self.checks(view).is_closing(),
+                answers_anyway: fit.answers_anyway,
                 expects_connections: self.balancing.expects_connections(view.now),
                 has_lost_role: self.has_lost_role(view),
                 owner_was_alone: self.other_was_alone(view),

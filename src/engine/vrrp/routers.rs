@@ -19,7 +19,7 @@ use crate::text::event::{Notice, VipNotice};
 use crate::text::reason::{Ineligible, RouterReason};
 use crate::time::Instant;
 use crate::time::schedule::spread;
-use crate::view::View;
+use crate::view::{Fit, View};
 use crate::vip::{LastNotified, Local, QUIET_PROBE_INTERVAL, RouterLink, Vip, Vips};
 use haclusterd_proto::problem::{Problem, ProblemKind};
 use haclusterd_proto::readiness::RouterRank;
@@ -388,9 +388,9 @@ impl RouterState {
         self.config.track.as_deref()
     }
 
-    /// Whether its service is down on that node, although the weights may let the node be the master.
-    pub(crate) fn is_dead_on(&self, node: NodeId, view: &View) -> bool {
-        view.of(node).is_service_dead(self.id(), self.tracks())
+    /// How fit the node is for it, by that node's checks.
+    pub(crate) fn fit(&self, node: NodeId, view: &View) -> Fit {
+        Fit::new(view.of(node), self.id(), self.tracks(), Trust::Nothing)
     }
 
     fn new(config: RouterConfig, now: Instant) -> RouterState {

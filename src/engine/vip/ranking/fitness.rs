@@ -1,36 +1,19 @@
-//! The evidence for a ranking: what the facts about each node mean for one VIP.
+//! What one VIP's port tests, sites, cloud and settings say about each node, beyond that node's own [`Fit`].
 
-use super::Health;
 use crate::interface::VipConfig;
 use crate::reach::{Reachability, VipPorts};
 use crate::sites::{Comparison, Lack};
 use crate::text::reason::{Blockage, Ineligible, number};
-use crate::view::{Facts, PeerFacts, View};
+use crate::view::{Evidence, Facts, Fit, PeerFacts, Severity, View};
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
 use crate::vip::own_checks::OwnChecks;
 use crate::vip::pin::Pin;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::control::Degree;
-use haclusterd_proto::findings::Standing;
 use haclusterd_proto::ports::Grade;
 use haclusterd_proto::ranking::Service;
 use haclusterd_proto::reach::Reach;
 use std::collections::BTreeSet;
-
-/// How badly the checks of a node fail. Less is better.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Severity {
-    /// They leave it no priority. That is worse than each failure of a check with a weight.
-    pub is_fatal: bool,
-    /// Whether the service is down, or only its page fails.
-    pub degree: Degree,
-}
-
-impl Severity {
-    /// The service is down.
-    pub(crate) const WORST: Severity = Severity { is_fatal: true, degree: Degree::Down };
-}
 
 /// Why an owner whose checks pass may have closed all ports.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -67,64 +50,37 @@ impl<'a> Fitness<'a> {
         Fitness { config, facts, bids, checks, pin, cloud, reachability, view }
     }
 
-    /// All evidence against the node.
-    pub(super) fn health(&self, node: NodeId, is_owner: bool) -> Health {
-        let standing = self.standing(node);
-        Health {
-            checks: self.service_by_checks(node, standing, is_owner),
-            standing,
-            of_standing: self.severity(node, standing),
+    /// The node's own account, without further evidence.
+    pub(crate) fn fit(&self, node: NodeId) -> Fit {
+        Fit::new(self.view.of(node), self.config.id, self.config.tracks(), self.checks.trust())
+    }
+
+    /// All that speaks against the node in the ranking.
+    pub(crate) fn ranked_fit(&self, node: NodeId, is_owner: bool) -> Fit {
+        let mut fit = self.fit(node);
+        // G4: a check without a result only counts as passed on the owner.
+        fit.lacks_result &= !is_owner;
+        fit.evidence = Evidence {
             blockage: self.blockage(node),
             cloud_refuses: self.cloud.obstacle(node, self.view).is_some(),
-            lacks: self.view.of(node).lacks(self.config.id).count(),
             lacks_sites: self.lacking_sites(node).len(),
             files: self.sites().map(|sites| sites.freshness(node)).unwrap_or_default(),
-        }
-    }
-
-    // Checks.
-
-    fn service_by_checks(&self, node: NodeId, standing: Standing, is_owner: bool) -> Service {
-        let (peer, tracks) = (self.view.of(node), self.config.tracks());
-        match standing.failure.max(peer.worst_degree(tracks)) {
-            Some(Degree::Down) if !peer.answers_anyway(self.config.id, tracks) => Service::Dead,
-            Some(_) => Service::Impaired,
-            // G4: a check without a result only counts as passed on the owner.
-            None if !is_owner && peer.lacks_result(tracks) => Service::Impaired,
-            None => Service::Serves,
-        }
-    }
-
-    /// How well the node can serve the VIP, by its checks.
-    pub(crate) fn standing(&self, node: NodeId) -> Standing {
-        self.view.of(node).standing_for(self.config, self.checks.trust())
-    }
-
-    /// An unhealthy node that has not reported the details counts as down.
-    fn severity(&self, node: NodeId, standing: Standing) -> Option<Severity> {
-        let degree = standing.failure?;
-        if !self.view.of(node).details_failure(self.config.id) {
-            return Some(Severity::WORST);
-        }
-        Some(Severity { is_fatal: standing.is_last_resort, degree })
-    }
-
-    /// How badly the node would serve the VIP, by its checks, its ports and its links. `None`: it is healthy.
-    pub(crate) fn failure(&self, node: NodeId) -> Option<Degree> {
-        self.standing(node).failure.max(self.blockage(node).map(Blockage::degree))
+        };
+        fit
     }
 
     /// Whether this node serves the VIP well, as far as it knows.
     pub(crate) fn is_served_well(&self) -> bool {
         self.view.node.health.is_host_sound()
             && self.checks.priority().is_some()
-            && self.failure(self.view.me()).is_none()
+            && self.fit(self.view.me()).standing.failure.is_none()
+            && self.blockage(self.view.me()).is_none()
             && self.checks.placement_exclusion().is_none()
     }
 
     /// T6: whether the VIP has no owner or a dead one, while this node's ports pass the tests.
     pub(crate) fn may_replace_dead_owner(&self) -> bool {
-        let is_dead = |(owner, _)| self.health(owner, true).checks == Service::Dead;
+        let is_dead = |(owner, _)| self.fit(owner).service_by_checks() == Service::Dead;
         self.facts.owning_peer(self.view).is_none_or(is_dead) && self.ports().are_own_open()
     }
 
@@ -175,7 +131,7 @@ impl<'a> Fitness<'a> {
 
     /// Whether only the node's ports or links speak against it, which may be outdated news.
     pub(crate) fn may_open_soon(&self, node: NodeId) -> bool {
-        let passes_checks = self.view.of(node).worst_degree(self.config.tracks()).is_none();
+        let passes_checks = self.fit(node).worst_check.is_none();
         self.blockage(node).is_some() || (passes_checks && self.closed_ports(node).is_some())
     }
 
@@ -206,7 +162,7 @@ impl<'a> Fitness<'a> {
                 && peer.is_present()
                 && !peer.is_in_standby()
                 && self.placement_obstacle(peer.node()).is_none()
-                && !peer.is_service_dead(self.config.id, self.config.tracks())
+                && !self.fit(peer.node()).is_dead_by_checks()
         })
     }
 
@@ -258,9 +214,8 @@ impl<'a> Fitness<'a> {
 
     /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
     pub(crate) fn expects_no_open_port(&self, node: NodeId) -> bool {
-        let is_down = self.severity(node, self.standing(node)) == Some(Severity::WORST);
-        !self.config.ports.are_binding
-            || (is_down && !self.view.of(node).answers_anyway(self.config.id, self.config.tracks()))
+        let fit = self.fit(node);
+        !self.config.ports.are_binding || (fit.own_severity() == Some(Severity::WORST) && !fit.answers_anyway)
     }
 
     fn is_claimed_by(&self, node: NodeId) -> bool {

@@ -7,15 +7,13 @@
 //! `explain` call the same sort, so that they cannot drift from the election.
 
 mod fitness;
-mod health;
 mod memo;
 mod place;
 mod reasons;
 mod rules;
 mod switchover;
 
-pub(crate) use fitness::{Closure, Fitness, Severity};
-pub(crate) use health::Health;
+pub(crate) use fitness::{Closure, Fitness};
 pub(super) use memo::{Kept, Memo};
 pub(crate) use place::{Offer, Place};
 pub(super) use switchover::Switchover;
@@ -81,14 +79,16 @@ impl Ranking {
     /// T4: ranks this node, the owner, as having a flaw while its program may be starting the service.
     fn excuse_own_outage(&mut self, fitness: &Fitness) {
         let Fitness { config, view, .. } = fitness;
-        if self.own.health.checks != Service::Dead || !view.node.listening.of(config.id).is_starting() {
+        if self.own.fit.service_by_checks() != Service::Dead
+            || !view.node.listening.of(config.id).is_starting()
+        {
             return;
         }
 
         let trust = view.node.trust(view.now);
         let is_excused = view.node.health.checks.has_only_flaws(config.tracks(), trust, PortEvidence::Open);
         if is_excused && let Some(at) = self.own_rank() {
-            self.own.health.checks = Service::Impaired;
+            self.own.fit.answers_anyway = true;
             self.places[at] = self.own;
             self.order.sort(&mut self.places);
         }
@@ -138,8 +138,9 @@ impl Ranking {
     /// Whether the candidate would serve the VIP's clients.
     pub(crate) fn would_serve(&self, place: &Place) -> bool {
         // A missing link is only acceptable if clients would lose nothing by it.
-        let needs_all_links = self.owner.is_some_and(|owner| owner.health.blockage.is_none());
-        place.health.service() <= Service::Impaired && !(needs_all_links && place.health.blockage.is_some())
+        let needs_all_links = self.owner.is_some_and(|owner| owner.fit.evidence.blockage.is_none());
+        place.fit.service() <= Service::Impaired
+            && !(needs_all_links && place.fit.evidence.blockage.is_some())
     }
 
     /// The candidates that rank before this node. All, if it is no candidate.
@@ -149,7 +150,7 @@ impl Ranking {
 
     /// Whether the VIP has an owner that answers clients, by its checks.
     pub(crate) fn is_served(&self) -> bool {
-        self.owner.is_some_and(|owner| owner.health.service() != Service::Dead)
+        self.owner.is_some_and(|owner| owner.fit.service() != Service::Dead)
     }
 }
 

@@ -1,7 +1,8 @@
 //! All facts about one node that decide on its rank for a VIP.
 
-use super::{Fitness, Health, Severity};
+use super::Fitness;
 use crate::election::jitter::rendezvous;
+use crate::view::{Fit, Severity};
 use haclusterd_proto::ranking::Service;
 use haclusterd_proto::{NodeId, Priority, VipId};
 
@@ -23,7 +24,7 @@ pub(crate) struct Offer {
 pub(crate) struct Place {
     pub node: NodeId,
     pub bid: Offer,
-    pub health: Health,
+    pub fit: Fit,
     /// G7: the voters would grant it the VIP. They refuse a node with an earlier voter set, although it calls itself ready.
     pub(super) gets_lease: bool,
     /// It owns the VIP, which has `preempt = false`.
@@ -44,7 +45,7 @@ impl Place {
         Place {
             node,
             bid,
-            health: Health::default(),
+            fit: Fit::default(),
             gets_lease: true,
             keeps_vip: bid.is_incumbent && !preempt,
             wins_ties: bid.is_incumbent,
@@ -57,7 +58,7 @@ impl Place {
     pub(super) fn new(node: NodeId, bid: Offer, fitness: &Fitness) -> Place {
         let peer = fitness.view.of(node);
         let mut place = Place::plain(node, bid, fitness.bids.tie_breaker(), fitness.config.preempt);
-        place.health = fitness.health(node, bid.is_incumbent);
+        place.fit = fitness.ranked_fit(node, bid.is_incumbent);
         place.gets_lease = !peer.has_old_voters();
         place.wins_ties &= !fitness.view.node.config.spread;
         place.is_in_subnet = fitness.is_in_subnet(node);
@@ -73,12 +74,12 @@ impl Place {
 
     /// How badly the node fails, as the rules see it. Less is better.
     pub(super) fn grade(&self) -> (Service, Option<Severity>) {
-        (self.health.group(), self.health.severity())
+        (self.fit.group(), self.fit.severity())
     }
 
     /// Whether clients would get more from this node than from `other`.
     pub(super) fn serves_better(&self, other: &Place) -> bool {
-        self.health.service() < other.health.service()
+        self.fit.service() < other.fit.service()
     }
 
     /// Its effective priority. 0: it is no candidate.

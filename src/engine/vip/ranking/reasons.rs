@@ -21,12 +21,12 @@ impl Ranking {
         for place in &self.places {
             ranks.push(Rank {
                 node: fitness.view.name_of(place.node),
-                service: place.health.service(),
+                service: place.fit.service(),
                 is_ready: place.bid.is_ready,
                 behind_because: before.map(|before| self.order.why_after(place, before)),
                 is_as_healthy_as_owner: self
                     .owner
-                    .is_none_or(|owner| place.health.failure() <= owner.health.failure()),
+                    .is_none_or(|owner| place.fit.failure() <= owner.fit.failure()),
                 preemption: (preemptor == Some(place.node)).then_some(Preemption {
                     below: place.priority(),
                     delay_ms: ms(fitness.config.preempt_delay),
@@ -45,7 +45,7 @@ impl Ranking {
         // No owner hands over to a node with a problem, or to one that it cannot reach, only for its priority.
         let view = fitness.view;
         let is_reached = !view.of(owner.node).misses(next.node) && !view.of(next.node).misses(owner.node);
-        if next.health.service() != Service::Serves
+        if next.fit.service() != Service::Serves
             || !is_reached
             || next.priority() <= 1
             || owner.priority() < next.priority()
@@ -74,7 +74,7 @@ impl Ranking {
                 Some(record) if fitness.bids.of(peer).is_some() => record.priority,
                 _ => continue,
             };
-            let place = self.place(peer.node()).filter(|place| !place.health.standing.is_last_resort);
+            let place = self.place(peer.node()).filter(|place| !place.fit.standing.is_last_resort);
             let priority = place.map(|place| fitness.real_priority(place.node, place.priority()));
             if priority != general {
                 priorities.push(VipPriority { node: view.name_of(peer.node()), priority });
@@ -95,9 +95,7 @@ impl Ranking {
         let Fitness { config, view, .. } = *fitness;
         let owner = self.owner()?;
         let serves_best = self.best_except(owner).is_some_and(|best| owner.serves_better(best));
-        if owner.bid.priority.is_none()
-            || (!serves_best && self.ready().all(|place| !place.health.is_sound()))
-        {
+        if owner.bid.priority.is_none() || (!serves_best && self.ready().all(|place| !place.fit.is_sound())) {
             return Some(OwnerReason::StaysUnhealthy);
         }
         if fitness.moved_to() == Some(owner.node) {
@@ -109,7 +107,7 @@ impl Ranking {
 
         let reason = self.reason_for(owner, fitness);
         let is_first_choice = !config.prefer.is_empty() && owner.preference == 0;
-        let mut healthy = self.rivals().filter(|rival| rival.node != owner.node && rival.health.is_sound());
+        let mut healthy = self.rivals().filter(|rival| rival.node != owner.node && rival.fit.is_sound());
         let has_new_rival = healthy.any(|rival| view.of(rival.node).changed_at() > ownership.since());
 
         // The cause of the takeover is only of interest until other candidates are back, and its priorities may be outdated.
@@ -152,28 +150,28 @@ impl Ranking {
 
         let priority = fitness.real_priority(own.node, own.priority());
         let name = view.name_of(best.node);
-        let is_healthy = own.health.is_sound();
+        let is_healthy = own.fit.is_sound();
 
-        if own.health.standing.failure == Some(Degree::Page) && own.grade() < best.grade() {
+        if own.fit.standing.failure == Some(Degree::Page) && own.grade() < best.grade() {
             OwnerReason::LeastUnhealthy(view.name_of(own.node))
         } else if !is_healthy && own.serves_better(best) {
             OwnerReason::StillAnswers(view.name_of(own.node))
-        } else if !is_healthy && !best.health.is_sound() {
+        } else if !is_healthy && !best.fit.is_sound() {
             OwnerReason::NoneHealthy
-        } else if best.health.standing.failure.is_some() {
+        } else if best.fit.standing.failure.is_some() {
             OwnerReason::RivalUnhealthy(priority, name)
-        } else if best.health.blockage.is_some() {
+        } else if best.fit.evidence.blockage.is_some() {
             OwnerReason::RivalBlocked(priority, name)
-        } else if best.health.cloud_refuses && !own.health.cloud_refuses {
+        } else if best.fit.evidence.cloud_refuses && !own.fit.evidence.cloud_refuses {
             OwnerReason::RivalRefused(priority, name)
-        } else if best.health.standing.is_held_down && !own.health.standing.is_held_down {
+        } else if best.fit.standing.is_held_down && !own.fit.standing.is_held_down {
             OwnerReason::RivalHeldDown(priority, name)
-        } else if best.health.lacks > own.health.lacks {
+        } else if best.fit.lacks > own.fit.lacks {
             OwnerReason::RivalLacksPort(priority, name)
-        } else if best.health.lacks_sites > own.health.lacks_sites {
+        } else if best.fit.evidence.lacks_sites > own.fit.evidence.lacks_sites {
             OwnerReason::RivalLacksSites(priority, name)
-        } else if best.health.files.penalty() > own.health.files.penalty() {
-            OwnerReason::RivalFiles(priority, best.health.files.reason(&name))
+        } else if best.fit.evidence.files.penalty() > own.fit.evidence.files.penalty() {
+            OwnerReason::RivalFiles(priority, best.fit.evidence.files.reason(&name))
         } else if is_healthy && let Some(reason) = preference_reason(own, best, fitness) {
             reason
         } else if best.priority() > priority || !is_healthy {

@@ -2,7 +2,8 @@
 //!
 //! A new rule is a row in [`RULES`], and perhaps a field of [`Place`]. The election, the forecasts and `explain` follow it.
 
-use super::{Place, Severity};
+use super::Place;
+use crate::view::Severity;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::ranking::Service;
@@ -17,24 +18,27 @@ struct Rule {
 /// The first rule that makes a difference decides.
 const RULES: &[Rule] = &[
     Rule { penalty: |it, _| it.bid.priority.is_none().into(), reason: |_| "it is no candidate".into() },
-    Rule { penalty: |it, _| it.health.group() as u64, reason: |it| it.health.reason() },
-    Rule { penalty: |it, _| severity_penalty(it.health.severity()), reason: |it| it.health.reason() },
-    Rule { penalty: |it, _| it.health.cloud_refuses.into(), reason: |it| it.health.reason() },
+    Rule { penalty: |it, _| it.fit.group() as u64, reason: |it| it.fit.reason() },
+    Rule { penalty: |it, _| severity_penalty(it.fit.severity()), reason: |it| it.fit.reason() },
+    Rule { penalty: |it, _| it.fit.evidence.cloud_refuses.into(), reason: |it| it.fit.reason() },
     Rule { penalty: |it, _| (!it.bid.is_pinned).into(), reason: |_| "an operator has moved the VIP".into() },
     Rule {
         penalty: |it, order| (order.prefers_subnet && it.is_in_subnet == Some(false)).into(),
         reason: |_| "it has no address in the VIP's subnet".into(),
     },
     Rule {
-        penalty: |it, _| it.health.standing.is_held_down.into(),
+        penalty: |it, _| it.fit.standing.is_held_down.into(),
         reason: |_| "it is in hold-down after repeated failures".into(),
     },
-    Rule { penalty: |it, _| it.health.lacks as u64, reason: |_| "it lacks more of the VIP's ports".into() },
+    Rule { penalty: |it, _| it.fit.lacks as u64, reason: |_| "it lacks more of the VIP's ports".into() },
     Rule {
-        penalty: |it, _| it.health.lacks_sites as u64,
+        penalty: |it, _| it.fit.evidence.lacks_sites as u64,
         reason: |_| "it lacks more of the VIP's sites".into(),
     },
-    Rule { penalty: |it, _| it.health.files.penalty(), reason: |it| it.health.files.reason("it") },
+    Rule {
+        penalty: |it, _| it.fit.evidence.files.penalty(),
+        reason: |it| it.fit.evidence.files.reason("it"),
+    },
     Rule {
         penalty: |it, _| (!it.keeps_vip).into(),
         reason: |_| "the owner keeps the VIP (preempt = false)".into(),
@@ -100,7 +104,7 @@ impl Order {
     /// hold-down. So it moves behind the first node that overtakes it.
     fn put_serving_nodes_first(self, places: &mut [Place]) {
         for at in 0..places.len() {
-            while places[at].health.service() > places[at].health.group()
+            while places[at].fit.service() > places[at].fit.group()
                 && let Some(better) = places[at..].iter().position(|place| self.overtakes(place, &places[at]))
             {
                 places[at..=at + better].rotate_left(1);
@@ -110,12 +114,12 @@ impl Order {
 
     /// Whether `place` may serve better than `failed`, and only ranks after it because of a flaw or hold-down.
     fn overtakes(self, place: &Place, failed: &Place) -> bool {
-        let service = failed.health.service();
-        if service != Service::Dead && place.health.service() >= service {
+        let service = failed.fit.service();
+        if service != Service::Dead && place.fit.service() >= service {
             return false;
         }
 
-        let excused = |place: &Place| self.key(&Place { health: place.health.excused(), ..*place });
+        let excused = |place: &Place| self.key(&Place { fit: place.fit.excused(), ..*place });
         excused(place) < excused(failed)
     }
 

@@ -1,11 +1,12 @@
 //! Whether a move from this node to a better one would help clients (G1 to G3).
 
-use super::{Fitness, Place, Ranking, Severity};
+use super::{Fitness, Place, Ranking};
 use crate::node::history::History;
 use crate::reach::ports::trial::Proof;
 use crate::sites::Lack;
 use crate::text::reason::{Blockage, Handover, Ineligible, number};
 use crate::time::Instant;
+use crate::view::Severity;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::ranking::Service;
@@ -35,19 +36,19 @@ impl<'a> Switchover<'a> {
         let own = self.ranking.own();
         let first = self.first_choice()?;
         let serves_better = first.serves_better(own);
-        let is_down = first.health.severity().is_some_and(|severity| severity.degree == Degree::Down);
+        let is_down = first.fit.severity().is_some_and(|severity| severity.degree == Degree::Down);
         if first.node == own.node || (is_down && !serves_better) {
             return None;
         }
 
         let is_asked = self.fitness.is_just_moved_to(first.node);
-        let is_forced = is_asked && own.health.cloud_refuses;
-        if first.health.cloud_refuses && own.health.is_sound() && !is_forced {
+        let is_forced = is_asked && own.fit.evidence.cloud_refuses;
+        if first.fit.evidence.cloud_refuses && own.fit.is_sound() && !is_forced {
             return None;
         }
 
         // A switchover to a node with the same problem would not help, unless an operator has just asked for it.
-        let is_healthier = first.health.is_sound() || first.grade() < own.grade() || serves_better;
+        let is_healthier = first.fit.is_sound() || first.grade() < own.grade() || serves_better;
         (is_asked || (is_healthier && self.is_own_fault())).then_some(first.node)
     }
 
@@ -104,7 +105,7 @@ impl<'a> Switchover<'a> {
     }
 
     fn answering(&self) -> impl Iterator<Item = &Place> {
-        self.rivals().filter(|rival| rival.health.is_sound() || rival.health.group() == Service::Impaired)
+        self.rivals().filter(|rival| rival.fit.is_sound() || rival.fit.group() == Service::Impaired)
     }
 
     /// Whether one of these other nodes would serve the VIP. It need not accept a handover, because it takes a free VIP anyway.
@@ -125,7 +126,7 @@ impl<'a> Switchover<'a> {
         failed.retain(|(name, _)| health.checks.failure_of(name) == Some(Degree::Page));
 
         for rival in self.rivals() {
-            if !rival.health.is_sound() && rival.grade() >= self.ranking.own().grade() {
+            if !rival.fit.is_sound() && rival.grade() >= self.ranking.own().grade() {
                 continue;
             }
 
@@ -146,7 +147,7 @@ impl<'a> Switchover<'a> {
     /// an operator moved the VIP. `None`: not until a test has reached it (G7), and it has listed its sites.
     pub(crate) fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own();
-        if !own.health.is_sound() || own.health.cloud_refuses || self.fitness.moved_to() == Some(target) {
+        if !own.fit.is_sound() || own.fit.evidence.cloud_refuses || self.fitness.moved_to() == Some(target) {
             return Some(since);
         }
 
@@ -156,9 +157,9 @@ impl<'a> Switchover<'a> {
 
         let view = self.fitness.view;
         let ports = self.fitness.ports();
-        let mut delay = match self.ranking.place(target).map(|place| place.health) {
-            Some(theirs) if theirs.lacks < own.health.lacks => Duration::ZERO,
-            Some(theirs) if theirs.lacks_sites < own.health.lacks_sites => SITES_SETTLE,
+        let mut delay = match self.ranking.place(target).map(|place| place.fit) {
+            Some(theirs) if theirs.lacks < own.fit.lacks => Duration::ZERO,
+            Some(theirs) if theirs.evidence.lacks_sites < own.fit.evidence.lacks_sites => SITES_SETTLE,
             _ => self.fitness.config.preempt_delay,
         };
         // T7: the last connection to the target may be 16 s old.
@@ -210,7 +211,7 @@ impl<'a> Switchover<'a> {
         checks.has_failed()
             || self.fitness.facts.link_down.is_some()
             || checks.priority() < Some(checks.base())
-            || self.ranking.own().health.cloud_refuses
+            || self.ranking.own().fit.evidence.cloud_refuses
     }
 
     /// Why this node hands the VIP over to `target`.
@@ -225,25 +226,25 @@ impl<'a> Switchover<'a> {
             Handover::Moved(node)
         } else if let Some(why) = &self.fitness.facts.link_down {
             Handover::Ineligible(why.clone())
-        } else if own.health.blockage == Some(Blockage::WasUnreachable) && !checks.has_failed() {
+        } else if own.fit.evidence.blockage == Some(Blockage::WasUnreachable) && !checks.has_failed() {
             Handover::Ineligible(Ineligible::WasUnreachable)
-        } else if !own.health.is_sound() {
+        } else if !own.fit.is_sound() {
             Handover::Ineligible(checks.why_unhealthy())
         } else if let Some(why) = self.fitness.closed_ports(own.node)
-            && better.health.lacks < own.health.lacks
+            && better.fit.lacks < own.fit.lacks
         {
             Handover::Ineligible(why)
         } else if let Some(sites) = Lack::in_words(self.fitness.lacking_sites(own.node))
-            && better.health.lacks_sites < own.health.lacks_sites
+            && better.fit.evidence.lacks_sites < own.fit.evidence.lacks_sites
         {
             Handover::Ineligible(Ineligible::LacksSites(sites))
-        } else if own.health.cloud_refuses {
+        } else if own.fit.evidence.cloud_refuses {
             Handover::CloudRefuses
         } else if better.preference < own.preference {
             Handover::Preferred(node)
         } else if better.priority() > mine && better.preference == own.preference {
             Handover::Priority { node, theirs: better.priority(), mine }
-        } else if own.health.standing.is_held_down {
+        } else if own.fit.standing.is_held_down {
             Handover::HeldDown { node: view.name_of(own.node), seconds: view.own().held_down().as_secs() + 1 }
         } else {
             Handover::Outranked(node)

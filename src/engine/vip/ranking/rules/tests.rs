@@ -3,7 +3,8 @@
 use super::sort;
 use crate::sites::Freshness;
 use crate::text::reason::Blockage;
-use crate::vip::ranking::{Health, Offer, Place, Severity};
+use crate::view::{Evidence, Fit, Severity};
+use crate::vip::ranking::{Offer, Place};
 use haclusterd_proto::control::Degree;
 use haclusterd_proto::findings::Standing;
 use haclusterd_proto::ranking::Service;
@@ -28,8 +29,17 @@ struct Released {
 
 impl Released {
     fn new(facts: Place) -> Released {
-        let Health { checks, standing, of_standing, blockage, cloud_refuses, lacks, lacks_sites, files } =
-            facts.health;
+        let Fit { standing, is_undetailed, worst_check, answers_anyway, lacks_result, lacks, .. } = facts.fit;
+        let Evidence { blockage, cloud_refuses, lacks_sites, files } = facts.fit.evidence;
+        let checks = match standing.failure.max(worst_check) {
+            Some(Degree::Down) if !answers_anyway => Service::Dead,
+            None if !lacks_result => Service::Serves,
+            _ => Service::Impaired,
+        };
+        let of_standing = standing.failure.map(|degree| match is_undetailed {
+            true => Severity::WORST,
+            false => Severity { is_fatal: standing.is_last_resort, degree },
+        });
         let of_ports = blockage.map(|why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page });
         let severity = of_standing.max(of_ports);
 
@@ -65,7 +75,7 @@ impl Released {
 
     fn key(self) -> impl Ord {
         let it = self.facts;
-        let health = (self.class, self.severity, it.health.cloud_refuses);
+        let health = (self.class, self.severity, it.fit.evidence.cloud_refuses);
         let situation = (!it.bid.is_pinned, self.is_in_subnet == Some(false), self.is_held_down);
         let choices = (!it.keeps_vip, it.preference, u8::MAX - it.priority(), !it.wins_ties);
         (it.bid.priority.is_none(), health, situation, self.lacks, choices, it.lot, it.node)
@@ -105,37 +115,38 @@ impl Released {
 }
 
 prop_compose! {
-    fn any_health()(
-        checks in select(&[Service::Serves, Service::Impaired, Service::Dead]),
+    fn any_fit()(
+        worst_check in option::of(select(&[Degree::Page, Degree::Down])),
+        (answers_anyway, lacks_result) in (weighted(0.3), weighted(0.2)),
         failure in option::weighted(0.4, select(&[Degree::Page, Degree::Down])),
         is_last_resort: bool,
-        has_details in weighted(0.8),
+        is_undetailed in weighted(0.2),
         is_held_down in weighted(0.3),
         blockage in option::weighted(0.25, select(vec![Blockage::Link, Blockage::Address([10, 0, 0, 1].into())])),
         cloud_refuses in weighted(0.1),
         // Mostly none, so that the later rules decide too.
         (lacks, lacks_sites) in (select(&[0_usize, 0, 0, 0, 1, 2]), select(&[0_usize, 0, 0, 0, 1, 2])),
         is_behind in weighted(0.2),
-    ) -> Health {
-        let severity = |degree| if has_details { Severity { is_fatal: is_last_resort, degree } } else { Severity::WORST };
+    ) -> Fit {
         let standing = Standing { failure, is_last_resort, is_held_down };
         // Beside a node of 0.7.0, no hosts count as sharing files.
         let files = if is_behind { Freshness::Behind } else { Freshness::Current };
-        Health { checks, standing, of_standing: failure.map(severity), blockage, cloud_refuses, lacks, lacks_sites, files }
+        let evidence = Evidence { blockage, cloud_refuses, lacks_sites, files };
+        Fit { standing, is_undetailed, worst_check, answers_anyway, lacks_result, lacks, evidence, has_excused_outage: false }
     }
 }
 
 prop_compose! {
     fn any_place()(
         id: [u8; 16],
-        health in any_health(),
+        fit in any_fit(),
         priority in option::weighted(0.9, (1..4_u8).prop_map(Priority)),
         (is_pinned, is_incumbent, preempt) in (weighted(0.1), weighted(0.3), any::<bool>()),
         is_in_subnet: Option<bool>,
         preference in 0..2_usize,
     ) -> Place {
         let bid = Offer { priority, is_ready: true, is_pinned, is_incumbent };
-        Place { health, is_in_subnet, preference, ..Place::plain(NodeId(id), bid, VipId(1), preempt) }
+        Place { fit, is_in_subnet, preference, ..Place::plain(NodeId(id), bid, VipId(1), preempt) }
     }
 }
 
@@ -150,7 +161,7 @@ proptest! {
 
         for (place, old) in places.iter().zip(&released) {
             prop_assert_eq!(place.node, old.facts.node);
-            prop_assert_eq!(place.health.service(), old.service);
+            prop_assert_eq!(place.fit.service(), old.service);
             prop_assert_eq!(place.grade(), (old.class, old.severity));
         }
     }

@@ -1,0 +1,285 @@
+//! How fit a node is to serve a VIP. The ranking, the forecasts, `explain` and the verdict read a node's health only from its [`Fit`].
+//!
+//! ```text
+//! this node's checks and listeners ----Fit::own-----.
+//!                                                    >-- Fit --> the rules of the ranking
+//! a peer's advert, record and reports -Fit::of_peer-'     ^
+//!                                                      Evidence: port tests, links, the cloud, and the comparison of sites
+//! ```
+//! The nodes only agree on the order because both accounts of a node come to the same result, once its messages have arrived.
+
+use super::{PeerFacts, View};
+use crate::interface::checks::Track;
+use crate::node::health::Trust;
+use crate::node::history;
+use crate::sites::Freshness;
+use crate::text::reason::Blockage;
+use haclusterd_proto::VipId;
+use haclusterd_proto::control::{Degree, Health};
+use haclusterd_proto::findings::{Finding, Standing};
+use haclusterd_proto::ports::Grade;
+use haclusterd_proto::ranking::Service;
+
+/// All that speaks against a node. The default is a node without any flaw.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Fit {
+    /// What it advertises, or that all its ports are closed. With `strict_health = false`, a check with a weight is no failure here.
+    pub standing: Standing,
+    /// Only its advert says that it fails. So the failure counts as the worst one.
+    pub is_undetailed: bool,
+    /// The worst degree in which one of the VIP's checks fails, whatever its weight and `strict_health` say.
+    pub worst_check: Option<Degree>,
+    /// The service answers although a check is down, for example that of its log disk.
+    pub answers_anyway: bool,
+    /// G4: a check has no result. The ranking forgives the owner that.
+    pub lacks_result: bool,
+    /// G11: a check without a weight gets no answer from its gateway. That counts as passed, except for the verdict.
+    pub has_excused_outage: bool,
+    /// L2: the number of the VIP's ports on which it does not listen.
+    pub lacks: usize,
+    /// Empty, unless `Fitness::ranked_fit` has added it.
+    pub evidence: Evidence,
+}
+
+/// What does not follow from the node's own account alone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Evidence {
+    /// Why port tests or its links say that it could not serve all clients.
+    pub blockage: Option<Blockage>,
+    pub cloud_refuses: bool,
+    /// L2: the number of the VIP's sites that its nginx would not serve.
+    pub lacks_sites: usize,
+    /// L5: how its files compare with the owner's.
+    pub files: Freshness,
+}
+
+/// How badly a node fails. Less is better.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Severity {
+    /// Its checks leave it no priority. That is worse than each failure of a check with a weight.
+    pub is_fatal: bool,
+    /// Whether the service is down, or only its page fails.
+    pub degree: Degree,
+}
+
+impl Severity {
+    /// The service is down.
+    pub(crate) const WORST: Severity = Severity { is_fatal: true, degree: Degree::Down };
+}
+
+/// Building.
+impl Fit {
+    /// The node's own account of a VIP or virtual router that names these checks. `trust` only concerns this node's checks.
+    pub(crate) fn new(node: PeerFacts, vip: VipId, tracks: Option<&[Track]>, trust: Trust) -> Fit {
+        let mut fit = if node.is_me() {
+            Fit::own(node.view, vip, tracks, trust)
+        } else {
+            Fit::of_peer(node, vip, tracks)
+        };
+
+        fit.lacks = node.lacks(vip).count();
+        // T3: a node that listens on none of the ports is dead, whatever its checks say.
+        if node.grade(vip) == Grade::Dead {
+            fit.standing = Standing { failure: Some(Degree::Down), is_last_resort: true, ..fit.standing };
+            (fit.is_undetailed, fit.answers_anyway) = (false, false);
+        }
+        fit
+    }
+
+    fn own(view: &View, vip: VipId, tracks: Option<&[Track]>, trust: Trust) -> Fit {
+        let node = view.node;
+        let priority = node.health.priority(node.config.base(), tracks, trust);
+
+        Fit {
+            standing: own_standing(view, tracks, priority.is_none()),
+            worst_check: node.health.checks.worst_degree(tracks),
+            answers_anyway: node.shows_answers(vip, tracks, view.now),
+            lacks_result: node.health.checks.health_of(tracks) == Health::Unknown,
+            has_excused_outage: node.health.checks.has_excused_outage(tracks),
+            ..Fit::default()
+        }
+    }
+
+    fn of_peer(peer: PeerFacts, vip: VipId, tracks: Option<&[Track]>) -> Fit {
+        let mut fit = Fit {
+            // Voters relay no readiness, so that of a relayed node may be old.
+            answers_anyway: peer.readiness().is_some_and(|it| it.answers.binary_search(&vip).is_ok())
+                && peer.is_alive(),
+            lacks_result: peer.check_of(tracks, Health::Unknown).is_some(),
+            ..Fit::default()
+        };
+
+        // Findings can be lost, and voters relay none. The advert and the record then say that a check fails, but not how.
+        let Some((findings, _)) = peer.findings() else {
+            fit.standing = advertised_standing(peer);
+            if tracks.is_some_and(|all| !all.iter().any(|track| peer.failed_check(&track.check).is_some())) {
+                fit.standing.failure = None;
+            }
+            fit.is_undetailed = fit.standing.failure.is_some();
+            fit.worst_check = peer.check_of(tracks, Health::Failed).map(|_| Degree::Down);
+            return fit;
+        };
+
+        let reported = findings.of_vip(vip);
+        fit.standing = if tracks.is_some() { reported } else { peer_standing(peer) };
+        fit.is_undetailed = fit.standing.failure.is_some() && reported.failure.is_none();
+        for finding in findings.checks.iter().filter(|finding| peer.counts(&finding.check, tracks)) {
+            fit.worst_check = fit.worst_check.max(finding.failure);
+            fit.has_excused_outage |= is_excused_outage(finding, peer, tracks);
+        }
+        fit
+    }
+}
+
+/// What follows.
+impl Fit {
+    /// What clients would get there.
+    pub(crate) fn service(self) -> Service {
+        self.group().max(self.service_by_checks())
+    }
+
+    /// The same by its checks and listeners alone, whatever their weights. Never [`Service::Blocked`].
+    pub(crate) fn service_by_checks(self) -> Service {
+        match self.standing.failure.max(self.worst_check) {
+            Some(Degree::Down) if !self.answers_anyway => Service::Dead,
+            Some(_) => Service::Impaired,
+            None if self.lacks_result => Service::Impaired,
+            None => Service::Serves,
+        }
+    }
+
+    /// Whether its checks show that the service is down. Closed ports do not count here.
+    pub(crate) fn is_dead_by_checks(self) -> bool {
+        self.worst_check == Some(Degree::Down) && !self.answers_anyway
+    }
+
+    /// Like [`Fit::service`], without the failures that the operator's weights are meant to decide on (G5).
+    pub(crate) fn group(self) -> Service {
+        if self.service_by_checks() == Service::Dead
+            && let Some(severity) = self.own_severity()
+        {
+            // A check with a weight may not test the service, so it is no reason to prefer a blocked node.
+            return if severity.is_fatal { Service::Dead } else { Service::Blocked };
+        }
+
+        if self.evidence.cloud_refuses || self.evidence.blockage.is_some_and(|why| why != Blockage::Link) {
+            Service::Blocked
+        } else if self.is_sound() {
+            Service::Serves
+        } else {
+            Service::Impaired
+        }
+    }
+
+    /// How badly its checks, ports and links fail. `None`: they do not.
+    pub(crate) fn severity(self) -> Option<Severity> {
+        // A blocked node ranks before one whose service is down, because a port test can be wrong.
+        let of_blockage = |why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page };
+        self.own_severity().max(self.evidence.blockage.map(of_blockage))
+    }
+
+    /// The same by its own account.
+    pub(crate) fn own_severity(self) -> Option<Severity> {
+        let Standing { failure, is_last_resort, .. } = self.standing;
+        let degree = failure?;
+        Some(if self.is_undetailed { Severity::WORST } else { Severity { is_fatal: is_last_resort, degree } })
+    }
+
+    /// Whether no check, port or link fails.
+    pub(crate) fn is_sound(self) -> bool {
+        self.severity().is_none()
+    }
+
+    /// The degree in which it fails clients, by its checks, its ports and its links. `None`: it is healthy.
+    pub(crate) fn failure(self) -> Option<Degree> {
+        self.standing.failure.max(self.evidence.blockage.map(Blockage::degree))
+    }
+
+    /// The same node without hold-down, lacks and old files, and without a failure that still lets it serve.
+    pub(crate) fn excused(mut self) -> Fit {
+        self.standing.is_held_down = false;
+        (self.lacks, self.evidence.lacks_sites, self.evidence.files) = (0, 0, Freshness::Current);
+        if self.group() == Service::Impaired {
+            self.standing.failure = None;
+            self.evidence.blockage = None;
+        }
+        self
+    }
+
+    /// Why the node ranks after a healthier one.
+    pub(crate) fn reason(self) -> String {
+        match self.evidence.blockage {
+            Some(blockage) if self.service() != Service::Dead || self.standing.failure.is_none() => {
+                blockage.to_string()
+            }
+            _ if self.evidence.cloud_refuses => "the cloud would not move the VIP there".into(),
+            _ if self.service() == Service::Dead && self.lacks > 0 => {
+                "it listens on none of the VIP's ports".into()
+            }
+            _ => "a check has failed, so it ranks below all healthy nodes and lesser failures".into(),
+        }
+    }
+}
+
+/// Whole nodes.
+impl View<'_> {
+    /// What this node says about the VIPs that name no checks.
+    pub(crate) fn standing(&self) -> Standing {
+        own_standing(self, None, self.priority.is_none())
+    }
+
+    /// How badly a node's checks fail, also if that only lowers its priority.
+    pub(crate) fn failure_of(&self, node: PeerFacts) -> Option<Degree> {
+        if node.is_me() {
+            return self.node.health.checks.failure(None);
+        }
+
+        let of_checks = || node.findings()?.0.checks.iter().filter_map(|finding| finding.failure).max();
+        peer_standing(node).failure.or_else(of_checks)
+    }
+}
+
+/// With `strict_health = false`, this node is only unhealthy if the checks leave it no priority.
+fn own_standing(view: &View, tracks: Option<&[Track]>, is_last_resort: bool) -> Standing {
+    let View { node, now, .. } = *view;
+    let counts = node.config.strict_health || is_last_resort;
+
+    Standing {
+        failure: if counts { node.health.checks.failure(tracks) } else { None },
+        is_last_resort,
+        is_held_down: !node.health.held_down(tracks, now).is_zero(),
+    }
+}
+
+/// For the VIPs that name no checks. Findings travel apart from adverts, so they only add details to what the advert says.
+fn peer_standing(peer: PeerFacts) -> Standing {
+    let advertised = advertised_standing(peer);
+    match peer.findings() {
+        Some((findings, _)) if findings.standing.failure.is_some() == advertised.failure.is_some() => {
+            Standing { is_held_down: advertised.is_held_down, ..findings.standing }
+        }
+        _ => advertised,
+    }
+}
+
+fn advertised_standing(peer: PeerFacts) -> Standing {
+    Standing {
+        failure: peer.is_unhealthy().then_some(Degree::Down),
+        is_last_resort: peer.record().is_some_and(|record| record.priority.is_none()),
+        is_held_down: !peer.held_down().is_zero(),
+    }
+}
+
+/// G11: whether the check has no weight, and counts as passed although its last result is a failure.
+fn is_excused_outage(finding: &Finding, peer: PeerFacts, tracks: Option<&[Track]>) -> bool {
+    if finding.failure.is_some() || !history::has_failed_last(finding) {
+        return false;
+    }
+    let Some(state) = peer.failed_check(&finding.check) else { return false };
+
+    let track = tracks.into_iter().flatten().find(|track| track.check == finding.check);
+    match track.and_then(|track| track.weight) {
+        Some(weight) => weight == 0,
+        None => state.priority_change.is_none(),
+    }
+}
