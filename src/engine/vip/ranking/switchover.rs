@@ -144,65 +144,92 @@ impl<'a> Switchover<'a> {
     }
 
     /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
-    /// an operator moved the VIP. `None`: not until a test has reached it (G7), and it has listed its sites.
+    /// an operator moved the VIP. Otherwise, the longest wait counts. `None`: the end of one is not known yet.
     pub(crate) fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
-        let own = self.ranking.own();
-        if !own.fit.is_sound() || own.fit.evidence.cloud_refuses || self.fitness.moved_to() == Some(target) {
+        let own = self.ranking.own().fit;
+        if !own.is_sound() || own.evidence.cloud_refuses || self.fitness.moved_to() == Some(target) {
             return Some(since);
         }
 
-        if !self.has_problem() && self.fitness.awaits_survey(target) {
-            return None;
+        let mut waits = vec![self.wait_to_settle(target), self.wait_for_first_tests(target)];
+        // An owner without a problem has nothing to gain from haste.
+        if !self.has_problem() {
+            waits.extend([
+                self.wait_for_survey(target)?,
+                self.wait_for_new_test(target, since),
+                self.wait_for_start(target, since),
+                self.wait_for_answer(target, since)?,
+            ]);
         }
+        Some(since + waits.into_iter().max()?)
+    }
 
-        let view = self.fitness.view;
-        let ports = self.fitness.ports();
-        let mut delay = match self.ranking.place(target).map(|place| place.fit) {
-            Some(theirs) if theirs.lacks < own.fit.lacks => Duration::ZERO,
-            Some(theirs) if theirs.evidence.lacks_sites < own.fit.evidence.lacks_sites => SITES_SETTLE,
+    /// L2: `preempt_delay`, unless clients miss a port or a site here.
+    fn wait_to_settle(&self, target: NodeId) -> Duration {
+        let own = self.ranking.own().fit;
+        match self.ranking.place(target).map(|place| place.fit) {
+            Some(theirs) if theirs.lacks < own.lacks => Duration::ZERO,
+            Some(theirs) if theirs.evidence.lacks_sites < own.evidence.lacks_sites => SITES_SETTLE,
             _ => self.fitness.config.preempt_delay,
-        };
-        // T7: the last connection to the target may be 16 s old.
-        if ports.is_untested(target) || (!self.has_problem() && ports.proof(target, since) != Proof::Passed) {
-            delay = delay.max(MAX_TEST_TIME);
+        }
+    }
+
+    fn wait_for_first_tests(&self, target: NodeId) -> Duration {
+        if self.fitness.ports().is_untested(target) { MAX_TEST_TIME } else { Duration::ZERO }
+    }
+
+    /// L2: until the target has listed its sites.
+    fn wait_for_survey(&self, target: NodeId) -> Option<Duration> {
+        if self.fitness.awaits_survey(target) { None } else { Some(Duration::ZERO) }
+    }
+
+    /// T7: the last connection to the target may be 16 s old.
+    fn wait_for_new_test(&self, target: NodeId, since: Instant) -> Duration {
+        if self.fitness.ports().proof(target, since) == Proof::Passed {
+            Duration::ZERO
+        } else {
+            MAX_TEST_TIME
+        }
+    }
+
+    /// G9: the target's process runs, but may not listen yet. With binding ports, it says so itself.
+    fn wait_for_start(&self, target: NodeId, since: Instant) -> Duration {
+        let Fitness { config, view, .. } = self.fitness;
+        let (target, own_ports) = (view.of(target), view.node.listening.of(config.id));
+        let has_same_ports = target.ports(config.id).is_some_and(|it| it.needed == own_ports.state().needed);
+        if config.start_time.is_zero() || (own_ports.binds() && has_same_ports) {
+            return Duration::ZERO;
         }
 
-        // G9: its process runs, but may not listen yet. With binding ports, it says so itself.
-        let config = self.fitness.config;
-        let own_ports = view.node.listening.of(config.id);
-        let shows_ports = own_ports.binds()
-            && view
-                .of(target)
-                .ports(config.id)
-                .is_some_and(|theirs| theirs.needed == own_ports.state().needed);
-        let started_at = if config.starts_with_daemon { view.of(target).started_at() } else { None };
-        if !config.start_time.is_zero()
-            && !shows_ports
-            && !self.has_problem()
-            && let Some(at) = view.of(target).recovered_at(config.tracks(), since).max(started_at)
-        {
-            delay = delay.max((at + config.start_time).since(since));
+        let started_at = if config.starts_with_daemon { target.started_at() } else { None };
+        let last_start = target.recovered_at(config.tracks(), since).max(started_at);
+        last_start.map_or(Duration::ZERO, |at| (at + config.start_time).since(since))
+    }
+
+    /// G7: until the target has answered in each of the VIP's subnets.
+    fn wait_for_answer(&self, target: NodeId, since: Instant) -> Option<Duration> {
+        let (view, ports) = (self.fitness.view, self.fitness.ports());
+        let mut wait = Duration::ZERO;
+        if self.fitness.facts.is_routed {
+            return Some(wait);
         }
 
-        let needs_proof = !self.has_problem() && !self.fitness.facts.is_routed;
-        if needs_proof {
-            // The first report of its addresses can be lost.
-            if view.of(target).subnets().is_empty() && !ports.addresses_of(view.me()).is_empty() {
-                delay = delay.max(MAX_TEST_TIME);
+        // The first report of its addresses can be lost.
+        if view.of(target).subnets().is_empty() && !ports.addresses_of(view.me()).is_empty() {
+            wait = MAX_TEST_TIME;
+        }
+
+        for address in ports.unreached_since(target, since) {
+            if !view.node.ports.has_tested(view.me(), address) {
+                wait = wait.max(MAX_TEST_TIME);
+            } else if view.of(target).has_neighbor_at(address) {
+                // On a private VLAN, the nodes only reach their gateway.
+                wait = wait.max(ISOLATED_TEST_TIME);
+            } else {
+                return None;
             }
-
-            for address in ports.unreached_since(target, since) {
-                if !view.node.ports.has_tested(view.me(), address) {
-                    delay = delay.max(MAX_TEST_TIME);
-                } else if view.of(target).has_neighbor_at(address) {
-                    // On a private VLAN, the nodes only reach their gateway.
-                    delay = delay.max(ISOLATED_TEST_TIME);
-                } else {
-                    return None;
-                }
-            }
         }
-        Some(since + delay)
+        Some(wait)
     }
 
     /// Whether something is wrong with this node, also if that only lowers its priority.
