@@ -150,6 +150,19 @@ fn all_nodes_show_one_order_and_clients_are_served_unless_the_weights_say_otherw
 }
 
 #[test]
+fn peers_build_the_fit_that_a_node_at_rest_builds_for_itself() {
+    for seed in seeds() {
+        let site = random_site(seed);
+        let fits = |at| site.world.engine(at).fits(&site.status(at).name, site.world.local(at));
+
+        assert_eq!(fits(0).len(), site.world.hosts.len(), "seed {seed}");
+        for at in 1..site.world.hosts.len() {
+            assert_eq!(fits(at), fits(0), "seed {seed}: n{at}");
+        }
+    }
+}
+
+#[test]
 fn all_that_explain_predicts_moves_the_vip_to_the_next_owner() {
     let mut tried = [0; 3];
 

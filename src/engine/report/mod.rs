@@ -90,6 +90,19 @@ impl Engine {
         self.routers.with_master(vip.id(), vip.status(&view), &view, &self.vips).ranking
     }
 
+    /// The own account of each node for the VIP with this name, as this node knows it.
+    #[doc(hidden)] // for the simulation
+    #[must_use]
+    pub fn fits(&self, name: &str, now: Instant) -> Vec<(haclusterd_proto::NodeId, String)> {
+        let Ok(vip) = self.vips.named(name) else { return Vec::new() };
+        let view = self.view(now);
+        let fitness = vip.fitness(&view);
+
+        let mut nodes: Vec<_> = view.active().map(|peer| peer.node()).collect();
+        nodes.sort_unstable();
+        nodes.into_iter().map(|node| (node, format!("{:?}", fitness.fit(node)))).collect()
+    }
+
     /// The VIPs and virtual routers, as keepalived's monitoring knows its instances.
     #[must_use]
     pub fn instance_reports(
