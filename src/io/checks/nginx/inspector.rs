@@ -6,7 +6,7 @@ use super::loads::Sample;
 use super::master::Source;
 use super::processes::{self, Place};
 use super::readings::{self, Reading as Passed};
-use super::running::{self, Finder, Master};
+use super::running::{Finder, Master, NoMaster};
 use crate::config::Nginx;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub(super) static RELOADED: Notify = Notify::const_new();
 /// An nginx and its configuration.
 pub(super) struct NginxState {
     /// The master, or why none was found.
-    pub master: Result<Master, String>,
+    pub master: Result<Master, NoMaster>,
     /// From before the configuration was read. A worker that starts later may have a newer configuration.
     pub sample: Sample,
     pub configuration: Configuration,
@@ -62,9 +62,9 @@ impl NginxState {
         self.master.as_ref().ok().map(|master| master.pid)
     }
 
-    /// See [`running::SEVERAL_BEHIND_PORT`].
+    /// See [`NoMaster::SeveralBehindPort`].
     pub(super) fn is_unclear(&self) -> bool {
-        self.master.as_ref().is_err_and(|why| why == running::SEVERAL_BEHIND_PORT)
+        self.master == Err(NoMaster::SeveralBehindPort)
     }
 
     /// `None`: the configuration is not known.
@@ -82,7 +82,7 @@ impl NginxState {
 
 /// Reads nginx's processes and configuration. Reading other processes in `/proc` can hang, as `ps` does, so threads do it.
 pub(super) struct Inspector {
-    masters: BlockingWorker<u64, Result<Master, String>>,
+    masters: BlockingWorker<u64, Result<Master, NoMaster>>,
     /// When the master was last seen with the workers that are known, in [`processes::ticks`].
     seen_at: u64,
     /// The pause before the configuration is read again, if that has failed.
@@ -126,7 +126,8 @@ impl Inspector {
     pub(super) async fn inspect(&mut self, nginx: &Nginx) -> NginxState {
         let earlier = self.reading.take();
         let master = self.masters.run(self.seen_at, PROC_TIMEOUT).await;
-        let master = master.unwrap_or_else(|error| Err(error.describe("reading nginx's process hangs")));
+        let master = master
+            .unwrap_or_else(|error| Err(NoMaster::Unknown(error.describe("reading nginx's process hangs"))));
         let Ok(found) = &master else {
             return NginxState { master, sample: Sample::default(), configuration: Configuration::Hidden };
         };

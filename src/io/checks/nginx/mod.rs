@@ -170,7 +170,7 @@ pub(super) async fn watch(
 
 /// Whether at least one nginx serves this host's clients. This can block.
 pub(super) fn runs(vips: &[IpAddr]) -> bool {
-    running::Finder::default().find(None, vips, 0).err().is_none_or(|why| why != running::NOT_RUNNING)
+    running::Finder::default().find(None, vips, 0) != Err(running::NoMaster::NotRunning)
 }
 
 /// Starts to watch all parts. They end when the returned tasks are dropped.

@@ -43,7 +43,7 @@ impl Plan {
         Plan {
             endpoints: endpoints.unwrap_or_default(),
             serves_nothing: info.is_some_and(|info| !info.has_server),
-            missing: state.master.as_ref().err().cloned(),
+            missing: state.master.as_ref().err().map(ToString::to_string),
             is_unclear: state.is_unclear(),
             stub_status: nginx.stub_status.clone().map(|url| default_request(url, nginx.certificate_warning)),
             limits: Limits {

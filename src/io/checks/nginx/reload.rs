@@ -4,7 +4,7 @@ use super::super::generation::{Cause, Generation, Server};
 use super::inspector::RELOADED;
 use super::processes::{self, Place};
 use super::readings::{self, Reading};
-use super::running::{self, Finder};
+use super::running::{Finder, NoMaster};
 use super::{Load, conf, errors};
 use crate::config::files::USE_COMMANDS;
 use crate::config::{Config, Kind, Vip};
@@ -52,11 +52,11 @@ impl Reloader {
                 let unknown = "nginx does not run as root: write its `command` into the check of nginx";
                 Ok((Some(master.pid), command.or(master.command).ok_or(unknown)?))
             }
-            Err(why) if why == running::NOT_RUNNING => {
+            Err(NoMaster::NotRunning) => {
                 let command = command.unwrap_or_else(|| vec!["nginx".into()]);
                 conf::program_of(&command).map(|_| (None, command))
             }
-            Err(why) => Err(why),
+            Err(why) => Err(why.to_string()),
         }
     }
 

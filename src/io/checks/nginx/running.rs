@@ -21,9 +21,21 @@ pub(super) const USUAL_PID_FILE: &str = "/run/nginx.pid";
 /// If both exist, systemd runs this host and starts its nginx.
 const SERVICE_FILES: [&str; 2] =
     ["/run/systemd/system", "/etc/systemd/system/multi-user.target.wants/nginx.service"];
-pub(super) const NOT_RUNNING: &str = "nginx is not running";
-/// That is no failure, because the VIP's ports show whether the right one works.
-pub(super) const SEVERAL_BEHIND_PORT: &str = "several nginx are running, and a web port is open";
+
+/// Why no master was found.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum NoMaster {
+    #[error("nginx is not running")]
+    NotRunning,
+    /// That is no failure, because the VIP's ports show whether the right one works.
+    #[error("several nginx are running, and a web port is open")]
+    SeveralBehindPort,
+    #[error("several nginx are running: {remedy}")]
+    Several { remedy: &'static str },
+    /// The search has no result, for this reason.
+    #[error("{0}")]
+    Unknown(String),
+}
 
 /// A running nginx.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,9 +74,9 @@ impl Finder {
         pid_file: Option<&Path>,
         vips: &[IpAddr],
         seen_at: u64,
-    ) -> Result<Master, String> {
+    ) -> Result<Master, NoMaster> {
         if let Some(file) = pid_file {
-            return named_in(file).map(master).ok_or_else(|| NOT_RUNNING.into());
+            return named_in(file).map(master).ok_or(NoMaster::NotRunning);
         }
 
         let usual = named_in(Path::new(USUAL_PID_FILE));
@@ -72,7 +84,7 @@ impl Finder {
         note_published(&mut masters, vips);
         masters.retain(|master| !self.unrelated.contains(&master.pid));
 
-        let place = masters.iter().map(|master| master.place).min().ok_or(NOT_RUNNING)?;
+        let place = masters.iter().map(|master| master.place).min().ok_or(NoMaster::NotRunning)?;
         let (best, later): (Vec<Master>, Vec<Master>) =
             masters.into_iter().partition(|master| master.place == place);
 
@@ -125,7 +137,7 @@ impl Finder {
         mut masters: Vec<Master>,
         usual: Option<u32>,
         vips: &[IpAddr],
-    ) -> Result<Master, String> {
+    ) -> Result<Master, NoMaster> {
         let preferences: [&dyn Fn(&Master) -> bool; 4] = [
             &|master| !master.is_guess,
             &|master| self.last.as_ref().is_some_and(|last| last.pid == master.pid),
@@ -139,7 +151,7 @@ impl Finder {
         }
 
         if masters.len() > 1 && is_web_port_open(vips) {
-            return Err(SEVERAL_BEHIND_PORT.into());
+            return Err(NoMaster::SeveralBehindPort);
         }
 
         let remedy = if masters.iter().all(|master| master.place >= Place::Container) {
@@ -147,7 +159,7 @@ impl Finder {
         } else {
             "set `pid_file`"
         };
-        let [master] = masters.try_into().map_err(|_| format!("several nginx are running: {remedy}"))?;
+        let [master] = masters.try_into().map_err(|_| NoMaster::Several { remedy })?;
         Ok(master)
     }
 }
