@@ -275,6 +275,7 @@ async fn ask(site: &Site, connector: Option<TlsConnector>) -> Option<Answer> {
     Some(Answer::Status { code: status(stream, &host).await?, is_trusted })
 }
 
+/// Only reads the status line. hyper would refuse a whole answer for a header of several lines, which nginx sends for such an `add_header`.
 async fn status(mut stream: impl AsyncRead + AsyncWrite + Unpin, host: &str) -> Option<u16> {
     let request =
         format!("GET / HTTP/1.1\r\nHost: {host}\r\nUser-Agent: haclusterd\r\nConnection: close\r\n\r\n");
