@@ -56,9 +56,9 @@ pub(crate) struct Evidence {
 /// How badly a node fails. Less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Severity {
-    /// Its checks leave it no priority. That is worse than each failure of a check with a weight.
+    /// Its checks leave it no priority, as a failed one without a weight does. That is worse than each failure of a check with a weight.
     pub is_fatal: bool,
-    /// Whether the service is down, or only its page fails.
+    /// Whether the service is down, or only its page fails, which is better.
     pub degree: Degree,
 }
 
@@ -153,7 +153,9 @@ impl Fit {
         self.worst_check == Some(Degree::Down) && !self.answers_anyway
     }
 
-    /// Like [`Fit::service`], without the failures that the operator's weights are meant to decide on (G5).
+    /// What the ranking compares first: `Serves` is best, and then come `Impaired`, `Blocked` and `Dead`.
+    ///
+    /// It can be better than [`Fit::service`], because of checks with a weight. With `strict_health = false`, their failures do not count here (G5).
     pub(crate) fn group(self) -> Service {
         if self.service_by_checks() == Service::Dead
             && let Some(severity) = self.own_severity()

@@ -214,8 +214,11 @@ impl<'a> Fitness<'a> {
 
     /// Whether the node's ports do not matter for the VIP, or its checks alone give it the last rank.
     pub(crate) fn expects_no_open_port(&self, node: NodeId) -> bool {
+        if !self.config.ports.are_binding {
+            return true;
+        }
         let fit = self.fit(node);
-        !self.config.ports.are_binding || (fit.own_severity() == Some(Severity::WORST) && !fit.answers_anyway)
+        fit.own_severity() == Some(Severity::WORST) && !fit.answers_anyway
     }
 
     fn is_claimed_by(&self, node: NodeId) -> bool {
