@@ -1,6 +1,6 @@
 //! Which node would serve a VIP if some nodes failed or stopped. All claims about the future come from here.
 
-use crate::view::{Fit, View};
+use crate::view::View;
 use crate::vip::Vip;
 use crate::vip::ranking::{Place, Ranking};
 use crate::vrrp::routers::RouterState;
@@ -83,9 +83,14 @@ impl<'a> Outlook<'a> {
 
     /// The host that would answer the clients.
     pub(crate) fn server(&self, served: Served) -> Server {
+        let tracks = match served {
+            Served::Vip(vip) => vip.config().tracks(),
+            Served::Router(router) => router.tracks(),
+        };
+
         // G11: a missing router is an outage now, but no reason against stopping a node.
         match self.server_by_rank(served) {
-            Server::Node(node) if self.lost.is_empty() && served.fit(node, self.view).has_excused_outage => {
+            Server::Node(node) if self.lost.is_empty() && self.view.has_excused_outage(node, tracks) => {
                 Server::Nobody
             }
             server => server,
@@ -212,13 +217,6 @@ impl Served<'_> {
                     .find(|(rank, node)| rank.address == Some(advert.source) && view.is_alive(*node));
                 member.map_or(Server::Outsider(advert.source), |(_, node)| Server::Node(node))
             }
-        }
-    }
-
-    fn fit(self, node: NodeId, view: &View) -> Fit {
-        match self {
-            Served::Vip(vip) => vip.fitness(view).fit(node),
-            Served::Router(router) => router.fit(node, view),
         }
     }
 

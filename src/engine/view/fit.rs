@@ -14,11 +14,11 @@ use crate::node::health::Trust;
 use crate::node::history;
 use crate::sites::Freshness;
 use crate::text::reason::Blockage;
-use haclusterd_proto::VipId;
 use haclusterd_proto::control::{Degree, Health};
 use haclusterd_proto::findings::{Finding, Standing};
 use haclusterd_proto::ports::Grade;
 use haclusterd_proto::ranking::Service;
+use haclusterd_proto::{NodeId, VipId};
 
 /// All that speaks against a node. The default is a node without any flaw.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,8 +33,6 @@ pub(crate) struct Fit {
     pub answers_anyway: bool,
     /// G4: a check has no result. The ranking forgives the owner that.
     pub lacks_result: bool,
-    /// G11: a check without a weight gets no answer from its gateway. That counts as passed, except for the verdict.
-    pub has_excused_outage: bool,
     /// L2: the number of the VIP's ports on which it does not listen.
     pub lacks: usize,
     /// Empty, unless `Fitness::ranked_fit` has added it.
@@ -95,7 +93,6 @@ impl Fit {
             worst_check: node.health.checks.worst_degree(tracks),
             answers_anyway: node.shows_answers(vip, tracks, view.now),
             lacks_result: node.health.checks.health_of(tracks) == Health::Unknown,
-            has_excused_outage: node.health.checks.has_excused_outage(tracks),
             ..Fit::default()
         }
     }
@@ -123,10 +120,8 @@ impl Fit {
         let reported = findings.of_vip(vip);
         fit.standing = if tracks.is_some() { reported } else { peer_standing(peer) };
         fit.is_undetailed = fit.standing.failure.is_some() && reported.failure.is_none();
-        for finding in findings.checks.iter().filter(|finding| peer.counts(&finding.check, tracks)) {
-            fit.worst_check = fit.worst_check.max(finding.failure);
-            fit.has_excused_outage |= is_excused_outage(finding, peer, tracks);
-        }
+        let counted = findings.checks.iter().filter(|finding| peer.counts(&finding.check, tracks));
+        fit.worst_check = counted.filter_map(|finding| finding.failure).max();
         fit
     }
 }
@@ -223,7 +218,7 @@ impl Fit {
     }
 }
 
-/// Whole nodes.
+/// What needs no whole [`Fit`].
 impl View<'_> {
     /// What this node says about the VIPs that name no checks.
     pub(crate) fn standing(&self) -> Standing {
@@ -238,6 +233,19 @@ impl View<'_> {
 
         let of_checks = || node.findings()?.0.checks.iter().filter_map(|finding| finding.failure).max();
         peer_standing(node).failure.or_else(of_checks)
+    }
+
+    /// G11: whether one of these checks has no weight, and gets no answer from its gateway. That counts as passed, except for the verdict.
+    ///
+    /// It is no part of a [`Fit`], because each snapshot asks it anew for all candidates of all VIPs.
+    pub(crate) fn has_excused_outage(&self, node: NodeId, tracks: Option<&[Track]>) -> bool {
+        if node == self.me() {
+            return self.node.health.checks.has_excused_outage(tracks);
+        }
+
+        let peer = self.of(node);
+        let Some((findings, _)) = peer.findings() else { return false };
+        findings.checks.iter().any(|finding| is_excused_outage(finding, peer, tracks))
     }
 }
 
@@ -272,9 +280,10 @@ fn advertised_standing(peer: PeerFacts) -> Standing {
     }
 }
 
-/// G11: whether the check has no weight, and counts as passed although its last result is a failure.
+/// G11: whether the check is one of these, has no weight, and counts as passed although its last result is a failure.
 fn is_excused_outage(finding: &Finding, peer: PeerFacts, tracks: Option<&[Track]>) -> bool {
-    if finding.failure.is_some() || !history::has_failed_last(finding) {
+    if finding.failure.is_some() || !history::has_failed_last(finding) || !peer.counts(&finding.check, tracks)
+    {
         return false;
     }
     let Some(state) = peer.failed_check(&finding.check) else { return false };

@@ -98,7 +98,11 @@ impl Vip {
                 .map(|owner| owner.fit.standing)
                 .filter(|standing| standing.is_last_resort)
                 .and_then(|standing| standing.failure)
-                .max(owner.filter(|node| fitness.fit(*node).has_excused_outage).map(|_| Degree::Down)),
+                .max(
+                    owner
+                        .filter(|node| view.has_excused_outage(*node, self.config.tracks()))
+                        .map(|_| Degree::Down),
+                ),
             priorities: ranking.priorities(),
             ranking: self.with_excused_outages(ranking.ranks(), ranking, view),
             unowned_ms: owner.is_none().then(|| ms(now.since(self.ownership.since()))),
@@ -137,11 +141,10 @@ impl Vip {
     /// G11, T3: these nodes rank as if their gateway answered, or their ports were open, but clients are not served.
     fn with_excused_outages(&self, mut ranks: Arc<[Rank]>, ranking: &Ranking, view: &View) -> Arc<[Rank]> {
         let owner = ranking.owner().map(|owner| owner.node);
-        let fitness = self.fitness(view);
-        let closed = owner.filter(|owner| fitness.closure(*owner) == Some(Closure::Outage));
+        let closed = owner.filter(|owner| self.fitness(view).closure(*owner) == Some(Closure::Outage));
 
         for (at, place) in ranking.places().iter().enumerate() {
-            if fitness.fit(place.node).has_excused_outage || Some(place.node) == closed {
+            if view.has_excused_outage(place.node, self.config.tracks()) || Some(place.node) == closed {
                 Arc::make_mut(&mut ranks)[at].service = Service::Dead;
             }
         }

@@ -132,7 +132,7 @@ prop_compose! {
         // Beside a node of 0.7.0, no hosts count as sharing files.
         let files = if is_behind { Freshness::Behind } else { Freshness::Current };
         let evidence = Evidence { blockage, cloud_refuses, lacks_sites, files };
-        Fit { standing, is_undetailed, worst_check, answers_anyway, lacks_result, lacks, evidence, has_excused_outage: false }
+        Fit { standing, is_undetailed, worst_check, answers_anyway, lacks_result, lacks, evidence }
     }
 }
 
