@@ -237,7 +237,7 @@ impl View<'_> {
 
     /// G11: whether one of these checks has no weight, and gets no answer from its gateway. That counts as passed, except for the verdict.
     ///
-    /// It is no part of a [`Fit`], because each snapshot asks it anew for all candidates of all VIPs.
+    /// [`Fit`] leaves this out, because each snapshot asks for it again for all candidates of all VIPs.
     pub(crate) fn has_excused_outage(&self, node: NodeId, tracks: Option<&[Track]>) -> bool {
         if node == self.me() {
             return self.node.health.checks.has_excused_outage(tracks);

@@ -1,4 +1,4 @@
-//! Passes the packets of HTTP/3 connections on to the previous owner of their VIP. A host only has this table while it listens for HTTP/3.
+//! Passes the packets of HTTP/3 connections on to the previous owner of their VIP. A host only gets this table once it listens for HTTP/3.
 //!
 //! ```text
 //! table ip haclusterd-http3 {                                     (and ip6)
