@@ -61,7 +61,7 @@ impl Engine {
         let (view, health) = (self.view(now), &self.node.health);
         let own_checks = self.vips.iter().filter(|vip| vip.config().tracks().is_some());
         let mut vips: Vec<_> =
-            own_checks.map(|vip| (vip.id(), vip.fitness(&view).fit(view.me()).standing)).collect();
+            own_checks.map(|vip| (vip.id(), vip.fitness(&view).fit(view.me()).standing())).collect();
         vips.sort_unstable_by_key(|(vip, _)| *vip);
         let standing = view.standing();
         let has_problem = |standing: Standing| standing.failure.is_some() || standing.is_held_down;

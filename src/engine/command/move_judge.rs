@@ -50,7 +50,7 @@ impl<'a> MoveJudge<'a> {
         }
 
         let is_coming = self.ranking.place(node).is_some() || self.target.is_getting_ready();
-        is_coming && !self.is_ready() && self.fitness.fit(node).standing.failure != Some(Degree::Down)
+        is_coming && !self.is_ready() && self.fitness.fit(node).own_failure != Some(Degree::Down)
     }
 
     /// Returns what the move will do.
@@ -76,7 +76,7 @@ impl<'a> MoveJudge<'a> {
 
         // If the page fails on the owner too, the move makes nothing worse.
         let of_owner = self.ranking.owner().and_then(|owner| owner.fit.failure());
-        let is_fit = self.fitness.fit(node).standing.failure <= of_owner.min(Some(Degree::Page));
+        let is_fit = self.fitness.fit(node).own_failure <= of_owner.min(Some(Degree::Page));
         if !is_fit || !is_candidate {
             return Err(format!("{to} could not own {name} now: {}", self.obstacle()));
         }
@@ -132,7 +132,7 @@ impl<'a> MoveJudge<'a> {
 
         // If the cloud has not followed the owner, an operator may know that it still routes to the target.
         match self.ranking.owner().filter(|owner| force && !vip.is_routed_to(owner.node, view)) {
-            Some(owner) if owner.fit.evidence.cloud_refuses => Ok(()),
+            Some(owner) if owner.fit.cloud_refuses => Ok(()),
             Some(owner) => {
                 let owner = view.name_of(owner.node);
                 Err(format!(

@@ -143,7 +143,7 @@ impl<'a> Warnings<'a> {
                 let blockage =
                     blockage.filter(|why| !matches!(why, Blockage::Link | Blockage::WasUnreachable));
                 if let Some(why) = blockage.filter(|_| {
-                    vip.fitness(view).fit(node).standing.failure.is_none() && vip.fitness(view).allows(node)
+                    vip.fitness(view).fit(node).own_failure.is_none() && vip.fitness(view).allows(node)
                 }) {
                     all.entry((view.name_of(node), why)).or_default().push(vip.name());
                 }

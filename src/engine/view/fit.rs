@@ -4,7 +4,7 @@
 //! this node's checks and listeners ----Fit::own-----.
 //!                                                    >-- Fit --> the rules of the ranking
 //! a peer's advert, record and reports -Fit::of_peer-'     ^
-//!                                                      Evidence: port tests, links, the cloud, and the comparison of sites
+//!                           Fitness::ranked_fit: port tests, links, the cloud, and the comparison of sites
 //! ```
 //! The nodes only agree on the order because both accounts of a node come to the same result, once its messages have arrived.
 
@@ -23,8 +23,13 @@ use haclusterd_proto::{NodeId, VipId};
 /// All that speaks against a node. The default is a node without any flaw.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fit {
-    /// What it advertises, or that all its ports are closed. With `strict_health = false`, a check with a weight is no failure here.
-    pub standing: Standing,
+    // By its own account.
+    /// How badly its checks fail, or that all its ports are closed. With `strict_health = false`, a check with a weight is no failure here.
+    pub own_failure: Option<Degree>,
+    /// Its checks leave it no priority, as a failed one without a weight does.
+    pub is_last_resort: bool,
+    /// Its checks or links have failed repeatedly.
+    pub is_held_down: bool,
     /// Only its advert says that it fails. So the failure counts as the worst one.
     pub is_undetailed: bool,
     /// The worst degree in which one of the VIP's checks fails, whatever its weight and `strict_health` say.
@@ -35,13 +40,8 @@ pub(crate) struct Fit {
     pub lacks_result: bool,
     /// L2: the number of the VIP's ports on which it does not listen.
     pub lacks: usize,
-    /// Empty, unless `Fitness::ranked_fit` has added it.
-    pub evidence: Evidence,
-}
 
-/// What does not follow from the node's own account alone.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Evidence {
+    // By further evidence, which only `Fitness::ranked_fit` adds.
     /// Why port tests or its links say that it could not serve all clients.
     pub blockage: Option<Blockage>,
     pub cloud_refuses: bool,
@@ -51,18 +51,22 @@ pub(crate) struct Evidence {
     pub files: Freshness,
 }
 
-/// How badly a node fails. Less is better.
+/// G1: how badly a node fails. Less is better. *Weighted*: the node still has a priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Severity {
-    /// Its checks leave it no priority, as a failed one without a weight does. That is worse than each failure of a check with a weight.
-    pub is_fatal: bool,
-    /// Whether the service is down, or only its page fails, which is better.
-    pub degree: Degree,
+pub(crate) enum Severity {
+    Sound,
+    WeightedPage,
+    WeightedDown,
+    /// Only a page fails.
+    Page,
+    /// The service is down.
+    Down,
 }
 
 impl Severity {
-    /// The service is down.
-    pub(crate) const WORST: Severity = Severity { is_fatal: true, degree: Degree::Down };
+    pub(crate) fn is_down(self) -> bool {
+        matches!(self, Severity::WeightedDown | Severity::Down)
+    }
 }
 
 /// Building.
@@ -78,7 +82,7 @@ impl Fit {
         fit.lacks = node.lacks(vip).count();
         // T3: a node that listens on none of the ports is dead, whatever its checks say.
         if node.grade(vip) == Grade::Dead {
-            fit.standing = Standing { failure: Some(Degree::Down), is_last_resort: true, ..fit.standing };
+            (fit.own_failure, fit.is_last_resort) = (Some(Degree::Down), true);
             (fit.is_undetailed, fit.answers_anyway) = (false, false);
         }
         fit
@@ -89,40 +93,51 @@ impl Fit {
         let priority = node.health.priority(node.config.base(), tracks, trust);
 
         Fit {
-            standing: own_standing(view, tracks, priority.is_none()),
             worst_check: node.health.checks.worst_degree(tracks),
             answers_anyway: node.shows_answers(vip, tracks, view.now),
             lacks_result: node.health.checks.health_of(tracks) == Health::Unknown,
-            ..Fit::default()
+            ..Fit::from(own_standing(view, tracks, priority.is_none()))
         }
     }
 
     fn of_peer(peer: PeerFacts, vip: VipId, tracks: Option<&[Track]>) -> Fit {
-        let mut fit = Fit {
-            // Voters relay no readiness, so that of a relayed node may be old.
-            answers_anyway: peer.readiness().is_some_and(|it| it.answers.binary_search(&vip).is_ok())
-                && peer.is_alive(),
-            lacks_result: peer.check_of(tracks, Health::Unknown).is_some(),
-            ..Fit::default()
-        };
-
-        // Findings can be lost, and voters relay none. The advert and the record then say that a check fails, but not how.
-        let Some((findings, _)) = peer.findings() else {
-            fit.standing = advertised_standing(peer);
+        let mut fit;
+        if let Some((findings, _)) = peer.findings() {
+            let reported = findings.of_vip(vip);
+            fit = Fit::from(if tracks.is_some() { reported } else { peer_standing(peer) });
+            fit.is_undetailed = fit.own_failure.is_some() && reported.failure.is_none();
+            let counted = findings.checks.iter().filter(|finding| peer.counts(&finding.check, tracks));
+            fit.worst_check = counted.filter_map(|finding| finding.failure).max();
+        } else {
+            // Findings can be lost, and voters relay none. The advert and the record then say that a check fails, but not how.
+            fit = Fit::from(advertised_standing(peer));
             if tracks.is_some_and(|all| !all.iter().any(|track| peer.failed_check(&track.check).is_some())) {
-                fit.standing.failure = None;
+                fit.own_failure = None;
             }
-            fit.is_undetailed = fit.standing.failure.is_some();
+            fit.is_undetailed = fit.own_failure.is_some();
             fit.worst_check = peer.check_of(tracks, Health::Failed).map(|_| Degree::Down);
-            return fit;
-        };
+        }
 
-        let reported = findings.of_vip(vip);
-        fit.standing = if tracks.is_some() { reported } else { peer_standing(peer) };
-        fit.is_undetailed = fit.standing.failure.is_some() && reported.failure.is_none();
-        let counted = findings.checks.iter().filter(|finding| peer.counts(&finding.check, tracks));
-        fit.worst_check = counted.filter_map(|finding| finding.failure).max();
+        // Voters relay no readiness, so that of a relayed node may be old.
+        fit.answers_anyway =
+            peer.readiness().is_some_and(|it| it.answers.binary_search(&vip).is_ok()) && peer.is_alive();
+        fit.lacks_result = peer.check_of(tracks, Health::Unknown).is_some();
         fit
+    }
+
+    /// What a node's findings say about it.
+    pub(crate) fn standing(self) -> Standing {
+        Standing {
+            failure: self.own_failure,
+            is_last_resort: self.is_last_resort,
+            is_held_down: self.is_held_down,
+        }
+    }
+}
+
+impl From<Standing> for Fit {
+    fn from(Standing { failure, is_last_resort, is_held_down }: Standing) -> Fit {
+        Fit { own_failure: failure, is_last_resort, is_held_down, ..Fit::default() }
     }
 }
 
@@ -135,7 +150,7 @@ impl Fit {
 
     /// The same by its checks and listeners alone, whatever their weights. Never [`Service::Blocked`].
     pub(crate) fn service_by_checks(self) -> Service {
-        match self.standing.failure.max(self.worst_check) {
+        match self.own_failure.max(self.worst_check) {
             Some(Degree::Down) if !self.answers_anyway => Service::Dead,
             Some(_) => Service::Impaired,
             None if self.lacks_result => Service::Impaired,
@@ -152,14 +167,12 @@ impl Fit {
     ///
     /// It can be better than [`Fit::service`], because of checks with a weight. With `strict_health = false`, their failures do not count here (G5).
     pub(crate) fn group(self) -> Service {
-        if self.service_by_checks() == Service::Dead
-            && let Some(severity) = self.own_severity()
-        {
+        if self.service_by_checks() == Service::Dead && self.own_failure.is_some() {
             // A check with a weight may not test the service, so it is no reason to prefer a blocked node.
-            return if severity.is_fatal { Service::Dead } else { Service::Blocked };
+            return if self.own_severity() >= Severity::Page { Service::Dead } else { Service::Blocked };
         }
 
-        if self.evidence.cloud_refuses || self.evidence.blockage.is_some_and(|why| why != Blockage::Link) {
+        if self.cloud_refuses || self.blockage.is_some_and(|why| why != Blockage::Link) {
             Service::Blocked
         } else if self.is_sound() {
             Service::Serves
@@ -168,48 +181,57 @@ impl Fit {
         }
     }
 
-    /// How badly its checks, ports and links fail. `None`: they do not.
-    pub(crate) fn severity(self) -> Option<Severity> {
-        // A blocked node ranks before one whose service is down, because a port test can be wrong.
-        let of_blockage = |why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page };
-        self.own_severity().max(self.evidence.blockage.map(of_blockage))
+    /// How badly its checks, ports and links fail.
+    pub(crate) fn severity(self) -> Severity {
+        let of_blockage = match self.blockage {
+            None => Severity::Sound,
+            Some(Blockage::Link) => Severity::WeightedPage,
+            // A blocked node ranks before one whose service is down, because a port test can be wrong.
+            Some(_) => Severity::Page,
+        };
+        self.own_severity().max(of_blockage)
     }
 
     /// The same by its own account.
-    pub(crate) fn own_severity(self) -> Option<Severity> {
-        let Standing { failure, is_last_resort, .. } = self.standing;
-        let degree = failure?;
-        Some(if self.is_undetailed { Severity::WORST } else { Severity { is_fatal: is_last_resort, degree } })
+    pub(crate) fn own_severity(self) -> Severity {
+        match (self.own_failure, self.is_last_resort) {
+            (None, _) => Severity::Sound,
+            _ if self.is_undetailed => Severity::Down,
+            (Some(Degree::Page), false) => Severity::WeightedPage,
+            (Some(Degree::Down), false) => Severity::WeightedDown,
+            (Some(Degree::Page), true) => Severity::Page,
+            (Some(Degree::Down), true) => Severity::Down,
+        }
     }
 
     /// Whether no check, port or link fails.
     pub(crate) fn is_sound(self) -> bool {
-        self.severity().is_none()
+        self.severity() == Severity::Sound
     }
 
     /// The degree in which it fails clients, by its checks, its ports and its links. `None`: it is healthy.
     pub(crate) fn failure(self) -> Option<Degree> {
-        self.standing.failure.max(self.evidence.blockage.map(Blockage::degree))
+        self.own_failure.max(self.blockage.map(Blockage::degree))
     }
 
     /// The same node without hold-down, lacks and old files, and without a failure that still lets it serve.
     pub(crate) fn excused(mut self) -> Fit {
-        self.standing.is_held_down = false;
-        (self.lacks, self.evidence.lacks_sites, self.evidence.files) = (0, 0, Freshness::Current);
+        self.is_held_down = false;
+        (self.lacks, self.lacks_sites, self.files) = (0, 0, Freshness::Current);
         if self.group() == Service::Impaired {
-            self.standing.failure = None;
-            self.evidence.blockage = None;
+            self.own_failure = None;
+            self.blockage = None;
         }
         self
     }
 
     /// Why the node ranks after a healthier one.
     pub(crate) fn reason(self) -> String {
-        match self.evidence.blockage {
-            Some(blockage) if self.service() != Service::Dead || self.standing.failure.is_none() => {
+        match self.blockage {
+            Some(blockage) if self.service() != Service::Dead || self.own_failure.is_none() => {
                 blockage.to_string()
             }
-            _ if self.evidence.cloud_refuses => "the cloud would not move the VIP there".into(),
+            _ if self.cloud_refuses => "the cloud would not move the VIP there".into(),
             _ if self.service() == Service::Dead && self.lacks > 0 => {
                 "it listens on none of the VIP's ports".into()
             }

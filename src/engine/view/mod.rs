@@ -8,7 +8,7 @@ mod fit;
 mod peer_facts;
 mod vip_facts;
 
-pub(crate) use fit::{Evidence, Fit, Severity};
+pub(crate) use fit::{Fit, Severity};
 pub(crate) use peer_facts::{Fingerprint, PeerFacts};
 pub(crate) use vip_facts::Facts;
 

@@ -293,7 +293,7 @@ impl Vip {
             other: bid.and_then(Claim::of).filter(|_| view.of(other).is_present()),
             is_outranked: &is_outranked,
             preempt: self.config.preempt,
-            is_unhealthy: fitness.fit(view.me()).standing.failure.is_some(),
+            is_unhealthy: fitness.fit(view.me()).own_failure.is_some(),
             has_lower_id: view.me() < other,
         };
         self.tenure.reason_to_yield(&contest, view.name_of(other))

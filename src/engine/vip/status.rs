@@ -95,9 +95,8 @@ impl Vip {
             only: self.config.only.clone(),
             owner_failure: ranking
                 .owner()
-                .map(|owner| owner.fit.standing)
-                .filter(|standing| standing.is_last_resort)
-                .and_then(|standing| standing.failure)
+                .filter(|owner| owner.fit.is_last_resort)
+                .and_then(|owner| owner.fit.own_failure)
                 .max(
                     owner
                         .filter(|node| view.has_excused_outage(*node, self.config.tracks()))

@@ -217,7 +217,7 @@ impl Vip {
             let conditions = finishing::Conditions {
                 contact_until: Decider::of(view).contact_until(view),
                 is_healthy: self.fitness(view).is_served_well(),
-                is_down: fit.standing.failure == Some(Degree::Down) && !self.checks(view).is_closing(),
+                is_down: fit.own_failure == Some(Degree::Down) && !self.checks(view).is_closing(),
                 answers_anyway: fit.answers_anyway,
                 expects_connections: self.balancing.expects_connections(view.now),
                 has_lost_role: self.has_lost_role(view),

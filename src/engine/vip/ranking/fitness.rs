@@ -4,7 +4,7 @@ use crate::interface::VipConfig;
 use crate::reach::{Reachability, VipPorts};
 use crate::sites::{Comparison, Lack};
 use crate::text::reason::{Blockage, Ineligible, number};
-use crate::view::{Evidence, Facts, Fit, PeerFacts, Severity, View};
+use crate::view::{Facts, Fit, PeerFacts, Severity, View};
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
 use crate::vip::own_checks::OwnChecks;
@@ -60,12 +60,10 @@ impl<'a> Fitness<'a> {
         let mut fit = self.fit(node);
         // G4: a check without a result only counts as passed on the owner.
         fit.lacks_result &= !is_owner;
-        fit.evidence = Evidence {
-            blockage: self.blockage(node),
-            cloud_refuses: self.cloud.obstacle(node, self.view).is_some(),
-            lacks_sites: self.lacking_sites(node).len(),
-            files: self.sites().map(|sites| sites.freshness(node)).unwrap_or_default(),
-        };
+        fit.blockage = self.blockage(node);
+        fit.cloud_refuses = self.cloud.obstacle(node, self.view).is_some();
+        fit.lacks_sites = self.lacking_sites(node).len();
+        fit.files = self.sites().map(|sites| sites.freshness(node)).unwrap_or_default();
         fit
     }
 
@@ -73,7 +71,7 @@ impl<'a> Fitness<'a> {
     pub(crate) fn is_served_well(&self) -> bool {
         self.view.node.health.is_host_sound()
             && self.checks.priority().is_some()
-            && self.fit(self.view.me()).standing.failure.is_none()
+            && self.fit(self.view.me()).own_failure.is_none()
             && self.blockage(self.view.me()).is_none()
             && self.checks.placement_exclusion().is_none()
     }
@@ -218,7 +216,7 @@ impl<'a> Fitness<'a> {
             return true;
         }
         let fit = self.fit(node);
-        fit.own_severity() == Some(Severity::WORST) && !fit.answers_anyway
+        fit.own_severity() == Severity::Down && !fit.answers_anyway
     }
 
     fn is_claimed_by(&self, node: NodeId) -> bool {

@@ -138,9 +138,8 @@ impl Ranking {
     /// Whether the candidate would serve the VIP's clients.
     pub(crate) fn would_serve(&self, place: &Place) -> bool {
         // A missing link is only acceptable if clients would lose nothing by it.
-        let needs_all_links = self.owner.is_some_and(|owner| owner.fit.evidence.blockage.is_none());
-        place.fit.service() <= Service::Impaired
-            && !(needs_all_links && place.fit.evidence.blockage.is_some())
+        let needs_all_links = self.owner.is_some_and(|owner| owner.fit.blockage.is_none());
+        place.fit.service() <= Service::Impaired && !(needs_all_links && place.fit.blockage.is_some())
     }
 
     /// The candidates that rank before this node. All, if it is no candidate.

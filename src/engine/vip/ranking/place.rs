@@ -73,7 +73,7 @@ impl Place {
     }
 
     /// How badly the node fails, as the rules see it. Less is better.
-    pub(super) fn grade(&self) -> (Service, Option<Severity>) {
+    pub(super) fn grade(&self) -> (Service, Severity) {
         (self.fit.group(), self.fit.severity())
     }
 

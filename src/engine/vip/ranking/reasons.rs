@@ -74,7 +74,7 @@ impl Ranking {
                 Some(record) if fitness.bids.of(peer).is_some() => record.priority,
                 _ => continue,
             };
-            let place = self.place(peer.node()).filter(|place| !place.fit.standing.is_last_resort);
+            let place = self.place(peer.node()).filter(|place| !place.fit.is_last_resort);
             let priority = place.map(|place| fitness.real_priority(place.node, place.priority()));
             if priority != general {
                 priorities.push(VipPriority { node: view.name_of(peer.node()), priority });
@@ -152,26 +152,26 @@ impl Ranking {
         let name = view.name_of(best.node);
         let is_healthy = own.fit.is_sound();
 
-        if own.fit.standing.failure == Some(Degree::Page) && own.grade() < best.grade() {
+        if own.fit.own_failure == Some(Degree::Page) && own.grade() < best.grade() {
             OwnerReason::LeastUnhealthy(view.name_of(own.node))
         } else if !is_healthy && own.serves_better(best) {
             OwnerReason::StillAnswers(view.name_of(own.node))
         } else if !is_healthy && !best.fit.is_sound() {
             OwnerReason::NoneHealthy
-        } else if best.fit.standing.failure.is_some() {
+        } else if best.fit.own_failure.is_some() {
             OwnerReason::RivalUnhealthy(priority, name)
-        } else if best.fit.evidence.blockage.is_some() {
+        } else if best.fit.blockage.is_some() {
             OwnerReason::RivalBlocked(priority, name)
-        } else if best.fit.evidence.cloud_refuses && !own.fit.evidence.cloud_refuses {
+        } else if best.fit.cloud_refuses && !own.fit.cloud_refuses {
             OwnerReason::RivalRefused(priority, name)
-        } else if best.fit.standing.is_held_down && !own.fit.standing.is_held_down {
+        } else if best.fit.is_held_down && !own.fit.is_held_down {
             OwnerReason::RivalHeldDown(priority, name)
         } else if best.fit.lacks > own.fit.lacks {
             OwnerReason::RivalLacksPort(priority, name)
-        } else if best.fit.evidence.lacks_sites > own.fit.evidence.lacks_sites {
+        } else if best.fit.lacks_sites > own.fit.lacks_sites {
             OwnerReason::RivalLacksSites(priority, name)
-        } else if best.fit.evidence.files.penalty() > own.fit.evidence.files.penalty() {
-            OwnerReason::RivalFiles(priority, best.fit.evidence.files.reason(&name))
+        } else if best.fit.files.penalty() > own.fit.files.penalty() {
+            OwnerReason::RivalFiles(priority, best.fit.files.reason(&name))
         } else if is_healthy && let Some(reason) = preference_reason(own, best, fitness) {
             reason
         } else if best.priority() > priority || !is_healthy {

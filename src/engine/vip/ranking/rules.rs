@@ -3,9 +3,7 @@
 //! A new rule is a row in [`RULES`], and perhaps a field of [`Place`]. The election, the forecasts and `explain` follow it.
 
 use super::Place;
-use crate::view::Severity;
 use haclusterd_proto::NodeId;
-use haclusterd_proto::control::Degree;
 use haclusterd_proto::ranking::Service;
 
 struct Rule {
@@ -19,26 +17,23 @@ struct Rule {
 const RULES: &[Rule] = &[
     Rule { penalty: |it, _| it.bid.priority.is_none().into(), reason: |_| "it is no candidate".into() },
     Rule { penalty: |it, _| it.fit.group() as u64, reason: |it| it.fit.reason() },
-    Rule { penalty: |it, _| severity_penalty(it.fit.severity()), reason: |it| it.fit.reason() },
-    Rule { penalty: |it, _| it.fit.evidence.cloud_refuses.into(), reason: |it| it.fit.reason() },
+    Rule { penalty: |it, _| it.fit.severity() as u64, reason: |it| it.fit.reason() },
+    Rule { penalty: |it, _| it.fit.cloud_refuses.into(), reason: |it| it.fit.reason() },
     Rule { penalty: |it, _| (!it.bid.is_pinned).into(), reason: |_| "an operator has moved the VIP".into() },
     Rule {
         penalty: |it, order| (order.prefers_subnet && it.is_in_subnet == Some(false)).into(),
         reason: |_| "it has no address in the VIP's subnet".into(),
     },
     Rule {
-        penalty: |it, _| it.fit.standing.is_held_down.into(),
+        penalty: |it, _| it.fit.is_held_down.into(),
         reason: |_| "it is in hold-down after repeated failures".into(),
     },
     Rule { penalty: |it, _| it.fit.lacks as u64, reason: |_| "it lacks more of the VIP's ports".into() },
     Rule {
-        penalty: |it, _| it.fit.evidence.lacks_sites as u64,
+        penalty: |it, _| it.fit.lacks_sites as u64,
         reason: |_| "it lacks more of the VIP's sites".into(),
     },
-    Rule {
-        penalty: |it, _| it.fit.evidence.files.penalty(),
-        reason: |it| it.fit.evidence.files.reason("it"),
-    },
+    Rule { penalty: |it, _| it.fit.files.penalty(), reason: |it| it.fit.files.reason("it") },
     Rule {
         penalty: |it, _| (!it.keeps_vip).into(),
         reason: |_| "the owner keeps the VIP (preempt = false)".into(),
@@ -54,17 +49,6 @@ const RULES: &[Rule] = &[
         reason: |_| "both are equal, and VIPs are spread over such nodes".into(),
     },
 ];
-
-/// G1: a failure with a weight is better than one without, and a bad page better than a service that is down.
-fn severity_penalty(severity: Option<Severity>) -> u64 {
-    match severity {
-        None => 0,
-        Some(Severity { is_fatal: false, degree: Degree::Page }) => 1,
-        Some(Severity { is_fatal: false, degree: Degree::Down }) => 2,
-        Some(Severity { is_fatal: true, degree: Degree::Page }) => 3,
-        Some(Severity { is_fatal: true, degree: Degree::Down }) => 4,
-    }
-}
 
 /// Sort key of a candidate: the one with the smallest key should own the VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -36,14 +36,13 @@ impl<'a> Switchover<'a> {
         let own = self.ranking.own();
         let first = self.first_choice()?;
         let serves_better = first.serves_better(own);
-        let is_down = first.fit.severity().is_some_and(|severity| severity.degree == Degree::Down);
-        if first.node == own.node || (is_down && !serves_better) {
+        if first.node == own.node || (first.fit.severity().is_down() && !serves_better) {
             return None;
         }
 
         let is_asked = self.fitness.is_just_moved_to(first.node);
-        let is_forced = is_asked && own.fit.evidence.cloud_refuses;
-        if first.fit.evidence.cloud_refuses && own.fit.is_sound() && !is_forced {
+        let is_forced = is_asked && own.fit.cloud_refuses;
+        if first.fit.cloud_refuses && own.fit.is_sound() && !is_forced {
             return None;
         }
 
@@ -82,14 +81,13 @@ impl<'a> Switchover<'a> {
     /// Whether a candidate that could own the VIP at once would serve it better than this node, which has no priority.
     pub(crate) fn has_better_host(&self) -> bool {
         let view = self.fitness.view;
-        let (group, severity) = match self.ranking.own().grade() {
-            (group, Some(severity)) if !view.node.health.is_fence_late() => (group, severity),
-            _ => (Service::Dead, Severity::WORST),
-        };
+        let own = self.ranking.own();
+        let is_worst = own.fit.is_sound() || view.node.health.is_fence_late();
+        let (group, severity) = if is_worst { (Service::Dead, Severity::Down) } else { own.grade() };
 
         view.admits_new_owners()
-            && self.ahead().any(|rival| rival.bid.is_ready && rival.grade() < (group, Some(severity)))
-            && (severity.degree == Degree::Down || self.is_own_fault())
+            && self.ahead().any(|rival| rival.bid.is_ready && rival.grade() < (group, severity))
+            && (severity.is_down() || self.is_own_fault())
     }
 
     /// Whether this node is a candidate, and no other one is healthier. Those that are not ready may be in a moment.
@@ -147,7 +145,7 @@ impl<'a> Switchover<'a> {
     /// an operator moved the VIP. Otherwise, the longest wait counts. `None`: the end of one is not known yet.
     pub(crate) fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own().fit;
-        if !own.is_sound() || own.evidence.cloud_refuses || self.fitness.moved_to() == Some(target) {
+        if !own.is_sound() || own.cloud_refuses || self.fitness.moved_to() == Some(target) {
             return Some(since);
         }
 
@@ -169,7 +167,7 @@ impl<'a> Switchover<'a> {
         let own = self.ranking.own().fit;
         match self.ranking.place(target).map(|place| place.fit) {
             Some(theirs) if theirs.lacks < own.lacks => Duration::ZERO,
-            Some(theirs) if theirs.evidence.lacks_sites < own.evidence.lacks_sites => SITES_SETTLE,
+            Some(theirs) if theirs.lacks_sites < own.lacks_sites => SITES_SETTLE,
             _ => self.fitness.config.preempt_delay,
         }
     }
@@ -238,7 +236,7 @@ impl<'a> Switchover<'a> {
         checks.has_failed()
             || self.fitness.facts.link_down.is_some()
             || checks.priority() < Some(checks.base())
-            || self.ranking.own().fit.evidence.cloud_refuses
+            || self.ranking.own().fit.cloud_refuses
     }
 
     /// Why this node hands the VIP over to `target`.
@@ -253,7 +251,7 @@ impl<'a> Switchover<'a> {
             Handover::Moved(node)
         } else if let Some(why) = &self.fitness.facts.link_down {
             Handover::Ineligible(why.clone())
-        } else if own.fit.evidence.blockage == Some(Blockage::WasUnreachable) && !checks.has_failed() {
+        } else if own.fit.blockage == Some(Blockage::WasUnreachable) && !checks.has_failed() {
             Handover::Ineligible(Ineligible::WasUnreachable)
         } else if !own.fit.is_sound() {
             Handover::Ineligible(checks.why_unhealthy())
@@ -262,16 +260,16 @@ impl<'a> Switchover<'a> {
         {
             Handover::Ineligible(why)
         } else if let Some(sites) = Lack::in_words(self.fitness.lacking_sites(own.node))
-            && better.fit.evidence.lacks_sites < own.fit.evidence.lacks_sites
+            && better.fit.lacks_sites < own.fit.lacks_sites
         {
             Handover::Ineligible(Ineligible::LacksSites(sites))
-        } else if own.fit.evidence.cloud_refuses {
+        } else if own.fit.cloud_refuses {
             Handover::CloudRefuses
         } else if better.preference < own.preference {
             Handover::Preferred(node)
         } else if better.priority() > mine && better.preference == own.preference {
             Handover::Priority { node, theirs: better.priority(), mine }
-        } else if own.fit.standing.is_held_down {
+        } else if own.fit.is_held_down {
             Handover::HeldDown { node: view.name_of(own.node), seconds: view.own().held_down().as_secs() + 1 }
         } else {
             Handover::Outranked(node)

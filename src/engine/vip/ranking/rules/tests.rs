@@ -3,10 +3,9 @@
 use super::sort;
 use crate::sites::Freshness;
 use crate::text::reason::Blockage;
-use crate::view::{Evidence, Fit, Severity};
+use crate::view::{Fit, Severity};
 use crate::vip::ranking::{Offer, Place};
 use haclusterd_proto::control::Degree;
-use haclusterd_proto::findings::Standing;
 use haclusterd_proto::ranking::Service;
 use haclusterd_proto::{NodeId, Priority, VipId};
 use proptest::bool::weighted;
@@ -20,7 +19,8 @@ struct Released {
     facts: Place,
     service: Service,
     class: Service,
-    severity: Option<Severity>,
+    /// Whether the failure leaves no priority, and its degree.
+    severity: Option<(bool, Degree)>,
     is_held_down: bool,
     is_in_subnet: Option<bool>,
     /// The numbers of ports and of sites that it lacks, and whether it is behind.
@@ -29,26 +29,23 @@ struct Released {
 
 impl Released {
     fn new(facts: Place) -> Released {
-        let Fit { standing, is_undetailed, worst_check, answers_anyway, lacks_result, lacks, .. } = facts.fit;
-        let Evidence { blockage, cloud_refuses, lacks_sites, files } = facts.fit.evidence;
+        let Fit { is_undetailed, worst_check, answers_anyway, lacks_result, lacks, .. } = facts.fit;
+        let Fit { blockage, cloud_refuses, lacks_sites, files, .. } = facts.fit;
+        let standing = facts.fit.standing();
         let checks = match standing.failure.max(worst_check) {
             Some(Degree::Down) if !answers_anyway => Service::Dead,
             None if !lacks_result => Service::Serves,
             _ => Service::Impaired,
         };
         let of_standing = standing.failure.map(|degree| match is_undetailed {
-            true => Severity::WORST,
-            false => Severity { is_fatal: standing.is_last_resort, degree },
+            true => (true, Degree::Down),
+            false => (standing.is_last_resort, degree),
         });
-        let of_ports = blockage.map(|why| Severity { is_fatal: why != Blockage::Link, degree: Degree::Page });
+        let of_ports = blockage.map(|why| (why != Blockage::Link, Degree::Page));
         let severity = of_standing.max(of_ports);
 
         let class = if checks == Service::Dead && standing.failure.is_some() {
-            if of_standing.is_some_and(|severity| severity.is_fatal) {
-                Service::Dead
-            } else {
-                Service::Blocked
-            }
+            if of_standing.is_some_and(|(is_fatal, _)| is_fatal) { Service::Dead } else { Service::Blocked }
         } else if cloud_refuses || blockage.is_some_and(|why| why != Blockage::Link) {
             Service::Blocked
         } else if severity.is_some() {
@@ -73,9 +70,19 @@ impl Released {
         }
     }
 
+    fn named_severity(self) -> Severity {
+        match self.severity {
+            None => Severity::Sound,
+            Some((false, Degree::Page)) => Severity::WeightedPage,
+            Some((false, Degree::Down)) => Severity::WeightedDown,
+            Some((true, Degree::Page)) => Severity::Page,
+            Some((true, Degree::Down)) => Severity::Down,
+        }
+    }
+
     fn key(self) -> impl Ord {
         let it = self.facts;
-        let health = (self.class, self.severity, it.fit.evidence.cloud_refuses);
+        let health = (self.class, self.severity, it.fit.cloud_refuses);
         let situation = (!it.bid.is_pinned, self.is_in_subnet == Some(false), self.is_held_down);
         let choices = (!it.keeps_vip, it.preference, u8::MAX - it.priority(), !it.wins_ties);
         (it.bid.priority.is_none(), health, situation, self.lacks, choices, it.lot, it.node)
@@ -118,7 +125,7 @@ prop_compose! {
     fn any_fit()(
         worst_check in option::of(select(&[Degree::Page, Degree::Down])),
         (answers_anyway, lacks_result) in (weighted(0.3), weighted(0.2)),
-        failure in option::weighted(0.4, select(&[Degree::Page, Degree::Down])),
+        own_failure in option::weighted(0.4, select(&[Degree::Page, Degree::Down])),
         is_last_resort: bool,
         is_undetailed in weighted(0.2),
         is_held_down in weighted(0.3),
@@ -128,11 +135,12 @@ prop_compose! {
         (lacks, lacks_sites) in (select(&[0_usize, 0, 0, 0, 1, 2]), select(&[0_usize, 0, 0, 0, 1, 2])),
         is_behind in weighted(0.2),
     ) -> Fit {
-        let standing = Standing { failure, is_last_resort, is_held_down };
         // Beside a node of 0.7.0, no hosts count as sharing files.
         let files = if is_behind { Freshness::Behind } else { Freshness::Current };
-        let evidence = Evidence { blockage, cloud_refuses, lacks_sites, files };
-        Fit { standing, is_undetailed, worst_check, answers_anyway, lacks_result, lacks, evidence }
+        Fit {
+            own_failure, is_last_resort, is_held_down, is_undetailed, worst_check, answers_anyway, lacks_result, lacks,
+            blockage, cloud_refuses, lacks_sites, files,
+        }
     }
 }
 
@@ -162,7 +170,7 @@ proptest! {
         for (place, old) in places.iter().zip(&released) {
             prop_assert_eq!(place.node, old.facts.node);
             prop_assert_eq!(place.fit.service(), old.service);
-            prop_assert_eq!(place.grade(), (old.class, old.severity));
+            prop_assert_eq!(place.grade(), (old.class, old.named_severity()));
         }
     }
 }
