@@ -182,7 +182,7 @@ impl<'a> MoveJudge<'a> {
         let reason = if target.is_me() {
             vip.obstacle(view).map(|why| why.to_string())
         } else {
-            self.exclusion().or_else(|| target.problem(vip.config().tracks()).map(str::to_owned))
+            self.exclusion().or_else(|| self.fitness.checks_of(target.node()).problem().map(str::to_owned))
         };
 
         if let Some(reason) = reason.filter(|reason| !reason.is_empty()) {

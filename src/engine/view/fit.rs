@@ -8,14 +8,13 @@
 //! ```
 //! The nodes only agree on the order because both accounts of a node come to the same result, once its messages have arrived.
 
-use super::{PeerFacts, View};
+use super::{PeerChecks, PeerFacts, View};
 use crate::interface::checks::Track;
 use crate::node::health::Trust;
-use crate::node::history;
 use crate::sites::Freshness;
 use crate::text::reason::Blockage;
 use haclusterd_proto::control::{Degree, Health};
-use haclusterd_proto::findings::{Finding, Standing};
+use haclusterd_proto::findings::Standing;
 use haclusterd_proto::ports::Grade;
 use haclusterd_proto::ranking::Service;
 use haclusterd_proto::{NodeId, VipId};
@@ -101,27 +100,29 @@ impl Fit {
     }
 
     fn of_peer(peer: PeerFacts, vip: VipId, tracks: Option<&[Track]>) -> Fit {
+        let checks = PeerChecks::new(peer.node(), tracks, peer.view);
+
         let mut fit;
         if let Some((findings, _)) = peer.findings() {
             let reported = findings.of_vip(vip);
             fit = Fit::from(if tracks.is_some() { reported } else { peer_standing(peer) });
             fit.is_undetailed = fit.own_failure.is_some() && reported.failure.is_none();
-            let counted = findings.checks.iter().filter(|finding| peer.counts(&finding.check, tracks));
+            let counted = findings.checks.iter().filter(|finding| checks.counts(&finding.check));
             fit.worst_check = counted.filter_map(|finding| finding.failure).max();
         } else {
             // Findings can be lost, and voters relay none. The advert and the record then say that a check fails, but not how.
             fit = Fit::from(advertised_standing(peer));
-            if tracks.is_some_and(|all| !all.iter().any(|track| peer.failed_check(&track.check).is_some())) {
+            if tracks.is_some_and(|all| !all.iter().any(|track| checks.failed(&track.check).is_some())) {
                 fit.own_failure = None;
             }
             fit.is_undetailed = fit.own_failure.is_some();
-            fit.worst_check = peer.check_of(tracks, Health::Failed).map(|_| Degree::Down);
+            fit.worst_check = checks.first(Health::Failed).map(|_| Degree::Down);
         }
 
         // Voters relay no readiness, so that of a relayed node may be old.
         fit.answers_anyway =
             peer.readiness().is_some_and(|it| it.answers.binary_search(&vip).is_ok()) && peer.is_alive();
-        fit.lacks_result = peer.check_of(tracks, Health::Unknown).is_some();
+        fit.lacks_result = checks.first(Health::Unknown).is_some();
         fit
     }
 
@@ -265,9 +266,9 @@ impl View<'_> {
             return self.node.health.checks.has_excused_outage(tracks);
         }
 
-        let peer = self.of(node);
-        let Some((findings, _)) = peer.findings() else { return false };
-        findings.checks.iter().any(|finding| is_excused_outage(finding, peer, tracks))
+        let Some((findings, _)) = self.of(node).findings() else { return false };
+        let checks = PeerChecks::new(node, tracks, self);
+        findings.checks.iter().any(|finding| checks.is_excused_outage(finding))
     }
 }
 
@@ -299,20 +300,5 @@ fn advertised_standing(peer: PeerFacts) -> Standing {
         failure: peer.is_unhealthy().then_some(Degree::Down),
         is_last_resort: peer.record().is_some_and(|record| record.priority.is_none()),
         is_held_down: !peer.held_down().is_zero(),
-    }
-}
-
-/// G11: whether the check is one of these, has no weight, and counts as passed although its last result is a failure.
-fn is_excused_outage(finding: &Finding, peer: PeerFacts, tracks: Option<&[Track]>) -> bool {
-    if finding.failure.is_some() || !history::has_failed_last(finding) || !peer.counts(&finding.check, tracks)
-    {
-        return false;
-    }
-    let Some(state) = peer.failed_check(&finding.check) else { return false };
-
-    let track = tracks.into_iter().flatten().find(|track| track.check == finding.check);
-    match track.and_then(|track| track.weight) {
-        Some(weight) => weight == 0,
-        None => state.priority_change.is_none(),
     }
 }

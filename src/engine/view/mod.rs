@@ -5,10 +5,12 @@
 //! rule is written once for all nodes, and need not know which message has brought a fact, or when that fact expires.
 
 mod fit;
+mod peer_checks;
 mod peer_facts;
 mod vip_facts;
 
 pub(crate) use fit::{Fit, Severity};
+pub(crate) use peer_checks::PeerChecks;
 pub(crate) use peer_facts::{Fingerprint, PeerFacts};
 pub(crate) use vip_facts::Facts;
 

@@ -14,7 +14,6 @@
 
 use super::View;
 use crate::election::peers::Peer;
-use crate::interface::checks::Track;
 use crate::node::STARTUP_TIMEOUT;
 use crate::reach::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
@@ -260,11 +259,6 @@ impl<'a> PeerFacts<'a> {
         }
     }
 
-    /// Another node's check of this name, if that has failed.
-    pub(crate) fn failed_check(self, name: &str) -> Option<&'a CheckState> {
-        self.record()?.checks.iter().find(|check| check.name == name && check.health == Health::Failed)
-    }
-
     /// What its last advert says.
     pub(super) fn is_unhealthy(self) -> bool {
         self.peer.is_some_and(Peer::is_unhealthy)
@@ -279,49 +273,9 @@ impl<'a> PeerFacts<'a> {
         }
     }
 
-    // The checks of one VIP or virtual router, which names these `tracks`.
-
-    /// When a failed check of the VIP has last recovered on another node. While its record still has the failure, that is `otherwise`,
-    /// because adverts can be faster. `None`: no check has failed.
-    pub(crate) fn recovered_at(self, tracks: Option<&[Track]>, otherwise: Instant) -> Option<Instant> {
-        if self.check_of(tracks, Health::Failed).is_some() {
-            return Some(otherwise);
-        }
-
-        let counted = self.peer?.recoveries().iter().filter(|(check, _)| self.counts(check, tracks));
-        counted.map(|(_, at)| *at).max()
-    }
-
     /// When another node's daemon has started, at the latest. `None`: it has sent no advert.
     pub(crate) fn started_at(self) -> Option<Instant> {
         self.peer?.started_at()
-    }
-
-    /// What another node reports against the VIP. `None`: nothing, or only a check that does not count for it.
-    pub(crate) fn problem(self, tracks: Option<&[Track]>) -> Option<&'a str> {
-        let record = self.record()?;
-
-        // The record's own reason is the only one in full length.
-        let blamed =
-            record.checks.iter().find(|check| record.reason.starts_with(&format!("{}: ", check.name)));
-        if blamed.is_none_or(|check| self.counts(&check.name, tracks)) {
-            return Some(&record.reason);
-        }
-        Some(&self.check_of(tracks, Health::Failed)?.reason)
-    }
-
-    /// Another node's first check that counts for the VIP, and has this result.
-    pub(super) fn check_of(self, tracks: Option<&[Track]>, health: Health) -> Option<&'a CheckState> {
-        let mut found = self.record()?.checks.iter().filter(|check| check.health == health);
-        found.find(|check| self.counts(&check.name, tracks) && (tracks.is_some() || !check.is_missing()))
-    }
-
-    /// Whether a failure of the check with this name counts against the VIP.
-    pub(super) fn counts(self, check: &str, tracks: Option<&[Track]>) -> bool {
-        match tracks {
-            Some(tracks) => tracks.iter().any(|track| track.check == check && track.reverse != Some(true)),
-            None => !self.view.node.health.is_role(check),
-        }
     }
 
     /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.

@@ -4,7 +4,7 @@ use crate::interface::VipConfig;
 use crate::reach::{Reachability, VipPorts};
 use crate::sites::{Comparison, Lack};
 use crate::text::reason::{Blockage, Ineligible, number};
-use crate::view::{Facts, Fit, PeerFacts, Severity, View};
+use crate::view::{Facts, Fit, PeerChecks, PeerFacts, Severity, View};
 use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
 use crate::vip::own_checks::OwnChecks;
@@ -65,6 +65,11 @@ impl<'a> Fitness<'a> {
         fit.lacks_sites = self.lacking_sites(node).len();
         fit.files = self.sites().map(|sites| sites.freshness(node)).unwrap_or_default();
         fit
+    }
+
+    /// Another node's checks that count for the VIP.
+    pub(crate) fn checks_of(&self, node: NodeId) -> PeerChecks<'a> {
+        PeerChecks::new(node, self.config.tracks(), self.view)
     }
 
     /// Whether this node serves the VIP well, as far as it knows.
@@ -297,7 +302,7 @@ impl<'a> Fitness<'a> {
             return Some(Ineligible::NotListed(self.config.only.clone()).to_string());
         }
 
-        let check = self.view.of(node).failed_check(self.config.role.as_ref()?)?;
+        let check = self.checks_of(node).failed(self.config.role.as_ref()?)?;
         Some(format!("{} lacks its role: {}", self.view.name_of(node), check.reason))
     }
 }

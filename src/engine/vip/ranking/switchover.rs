@@ -200,7 +200,7 @@ impl<'a> Switchover<'a> {
         }
 
         let started_at = if config.starts_with_daemon { target.started_at() } else { None };
-        let last_start = target.recovered_at(config.tracks(), since).max(started_at);
+        let last_start = self.fitness.checks_of(target.node()).recovered_at(since).max(started_at);
         last_start.map_or(Duration::ZERO, |at| (at + config.start_time).since(since))
     }
 
