@@ -46,6 +46,11 @@ impl PortState {
         self.needed.difference(&self.open).copied()
     }
 
+    /// The closed ports that count against the node.
+    pub fn lacks(&self) -> impl Iterator<Item = u16> {
+        self.closed().filter(|_| self.grade != Grade::Fine)
+    }
+
     /// Whether the VIP has ports, and the node listens on none of them.
     #[must_use]
     pub fn are_all_closed(&self) -> bool {

@@ -93,6 +93,18 @@ impl Reach {
             && self.vips.len().max(self.links_down.len()) <= MAX_VIPS
     }
 
+    /// Whether a further interface of the VIP is down on the sender.
+    #[must_use]
+    pub fn has_link_down(&self, vip: VipId) -> bool {
+        self.links_down.binary_search(&vip).is_ok()
+    }
+
+    /// Whether some host answers the sender in the subnet of this address of its own.
+    #[must_use]
+    pub fn has_neighbor(&self, sender: NodeId, address: IpAddr) -> bool {
+        self.tests.contains(&PortTest { node: sender, socket: (address, 0).into(), access: Access::Accepted })
+    }
+
     /// `None`: the sender does not own the VIP, or has no reason to watch it.
     #[must_use]
     pub fn serving(&self, vip: VipId) -> Option<Serving> {

@@ -200,7 +200,9 @@ impl<'a> Outlook<'a> {
     }
 
     fn waits_for_gateway(&self, node: NodeId) -> bool {
-        self.loss == Loss::Crash && self.voters() < 2 && self.view.of(node).misses_gateway()
+        self.loss == Loss::Crash
+            && self.voters() < 2
+            && self.view.of(node).readiness().is_some_and(|it| it.misses_gateway)
     }
 }
 
@@ -224,7 +226,7 @@ impl Served<'_> {
     pub(crate) fn allows(self, node: NodeId, view: &View) -> bool {
         match self {
             Served::Vip(vip) => vip.fitness(view).allows(node),
-            Served::Router(router) => view.of(node).router(router.id()).is_some(),
+            Served::Router(router) => router.rank_of(view.of(node)).is_some(),
         }
     }
 }
@@ -243,6 +245,6 @@ impl Server {
 /// The members that have this virtual router.
 fn ranks(router: &RouterState, view: &View) -> impl Iterator<Item = (RouterRank, NodeId)> {
     let peers =
-        view.election.peers.iter().filter_map(|(node, _)| Some((view.of(node).router(router.id())?, node)));
+        view.election.peers.iter().filter_map(|(node, _)| Some((router.rank_of(view.of(node))?, node)));
     peers.chain([(router.rank(), view.me())])
 }

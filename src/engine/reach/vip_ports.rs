@@ -147,7 +147,7 @@ impl<'a> VipPorts<'a> {
 
     /// The node's own addresses in the VIP's subnets.
     pub(crate) fn addresses_of(&self, node: NodeId) -> Vec<IpAddr> {
-        let nets = self.view.of(node).subnets();
+        let nets = self.view.of(node).subnets().unwrap_or_default();
         nets.iter().filter(|net| self.is_in(net)).map(IpNet::addr).collect()
     }
 

@@ -1,6 +1,7 @@
 //! The members, as `haclusterd members` shows them.
 
 use super::results::awaits_results;
+use crate::node::STARTUP_TIMEOUT;
 use crate::time::ms;
 use crate::view::{PeerFacts, View};
 use crate::vip::{Vip, Vips};
@@ -61,7 +62,7 @@ impl<'a> MemberList<'a> {
     ) -> Member {
         let election = self.view.election;
         let node = peer.node();
-        let state = peer.state();
+        let state = self.state(peer);
         let held_down = peer.held_down();
         let rtt = if peer.is_me() { None } else { election.lease.rtt(node) };
 
@@ -87,7 +88,7 @@ impl<'a> MemberList<'a> {
             hold_down_ms: (!held_down.is_zero()).then_some(ms(held_down)),
             failure: self.view.failure_of(peer),
             sites: self.view.node.sites.overview.member(node).cloned(),
-            awaits_results: state == MemberState::Alive && awaits_results(node, self.vips, self.view),
+            awaits_results: state == MemberState::Alive && awaits_results(record, self.vips, self.view),
             unchanged_ms: ms(self.view.now.since(peer.changed_at())),
             checks: record.checks.clone(),
             vips: self.owned_by(peer),
@@ -102,6 +103,29 @@ impl<'a> MemberList<'a> {
             unreadable: false,
             second_address: None,
             silent_address: None,
+        }
+    }
+
+    fn state(&self, facts: PeerFacts) -> MemberState {
+        let View { election, now, .. } = *self.view;
+        if facts.has_left() {
+            return MemberState::Left;
+        }
+        if facts.is_me() || facts.is_relayed() {
+            return MemberState::Alive;
+        }
+
+        let Some(peer) = election.peers.get(facts.node()) else {
+            let may_connect = self.view.node.is_starting(now);
+            return if may_connect { MemberState::Joining } else { MemberState::Failed };
+        };
+        match facts.silence() {
+            None if now < peer.first_known_at() + STARTUP_TIMEOUT => MemberState::Joining,
+            // Gossip also brings the records of members that were lost before this daemon started.
+            None => MemberState::Failed,
+            Some(_) if !facts.is_alive() => MemberState::Failed,
+            Some(silence) if silence >= peer.suspect_after(&election.timers) => MemberState::Suspect,
+            Some(_) => MemberState::Alive,
         }
     }
 

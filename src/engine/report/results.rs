@@ -2,14 +2,15 @@
 
 use crate::view::View;
 use crate::vip::Vips;
-use haclusterd_proto::NodeId;
+use haclusterd_proto::member::{CheckState, MemberRecord};
 use std::time::Duration;
 
 /// Port tests, observers, and probes of the VIPs and the gateway find a problem within this time.
 const TEST_TIME: Duration = Duration::from_secs(10);
 
 /// See [`Member::awaits_results`](haclusterd_proto::control::Member::awaits_results).
-pub(super) fn awaits_results(node: NodeId, vips: &Vips, view: &View) -> bool {
+pub(super) fn awaits_results(record: &MemberRecord, vips: &Vips, view: &View) -> bool {
+    let node = record.node;
     let peer = view.of(node);
     if !peer.is_alive() {
         return false;
@@ -22,7 +23,7 @@ pub(super) fn awaits_results(node: NodeId, vips: &Vips, view: &View) -> bool {
     if view.election.is_witness(node) {
         return false;
     }
-    if peer.has_unproven_check() {
+    if record.checks.iter().any(CheckState::is_unproven) {
         return true;
     }
 

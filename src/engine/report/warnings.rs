@@ -167,13 +167,14 @@ impl<'a> Warnings<'a> {
         let mut all: BTreeMap<(bool, String), Vec<&str>> = BTreeMap::new();
 
         for vip in self.vips.iter().filter(|vip| vip.fitness(view).allows(view.me())) {
-            let is_urgent = match view.own().grade(vip.id()) {
+            let state = view.node.listening.of(vip.id()).state();
+            let is_urgent = match state.grade {
                 Grade::Lacking if vip.closure(view).is_some() => continue,
                 Grade::Lacking => vip.is_owned_here(),
                 Grade::Dead if !vip.is_owned_here() && vip.checks(view).has_only_closed_ports() => true,
                 Grade::Dead | Grade::Fine => continue,
             };
-            all.entry((is_urgent, ports::in_words(view.own().lacks(vip.id())))).or_default().push(vip.name());
+            all.entry((is_urgent, ports::in_words(state.lacks()))).or_default().push(vip.name());
         }
 
         let mut warnings = Vec::new();
@@ -193,7 +194,8 @@ impl<'a> Warnings<'a> {
         let mut all: BTreeMap<String, Vec<&str>> = BTreeMap::new();
         for vip in self.vips.iter() {
             if vip.is_owned_here() && vip.closure(view) == Some(Closure::Everywhere) {
-                all.entry(ports::in_words(view.own().lacks(vip.id()))).or_default().push(vip.name());
+                let state = view.node.listening.of(vip.id()).state();
+                all.entry(ports::in_words(state.lacks())).or_default().push(vip.name());
             }
         }
 

@@ -9,6 +9,7 @@
 //! The nodes only agree on the order because both accounts of a node come to the same result, once its messages have arrived.
 
 use super::{PeerChecks, PeerFacts, View};
+use crate::election::peers::Peer;
 use crate::interface::checks::Track;
 use crate::node::health::Trust;
 use crate::sites::Freshness;
@@ -78,9 +79,10 @@ impl Fit {
             Fit::of_peer(node, vip, tracks)
         };
 
-        fit.lacks = node.lacks(vip).count();
+        let Some(ports) = node.ports(vip) else { return fit };
+        fit.lacks = ports.lacks().count();
         // T3: a node that listens on none of the ports is dead, whatever its checks say.
-        if node.grade(vip) == Grade::Dead {
+        if ports.grade == Grade::Dead {
             (fit.own_failure, fit.is_last_resort) = (Some(Degree::Down), true);
             (fit.is_undetailed, fit.answers_anyway) = (false, false);
         }
@@ -297,7 +299,7 @@ fn peer_standing(peer: PeerFacts) -> Standing {
 
 fn advertised_standing(peer: PeerFacts) -> Standing {
     Standing {
-        failure: peer.is_unhealthy().then_some(Degree::Down),
+        failure: peer.peer.is_some_and(Peer::is_unhealthy).then_some(Degree::Down),
         is_last_resort: peer.record().is_some_and(|record| record.priority.is_none()),
         is_held_down: !peer.held_down().is_zero(),
     }

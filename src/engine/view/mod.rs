@@ -72,17 +72,17 @@ impl<'a> View<'a> {
         if node == self.me() {
             return self.own();
         }
-        PeerFacts::new(node, self.election.peers.get(node), self)
+        PeerFacts { node, peer: self.election.peers.get(node), view: self }
     }
 
     /// What is true of this node.
     pub(crate) fn own(&self) -> PeerFacts<'_> {
-        PeerFacts::new(self.me(), None, self)
+        PeerFacts { node: self.me(), peer: None, view: self }
     }
 
     /// All other nodes from which something has arrived, by ID.
     pub(crate) fn peers(&self) -> impl Iterator<Item = PeerFacts<'_>> {
-        self.election.peers.iter().map(|(node, peer)| PeerFacts::new(node, Some(peer), self))
+        self.election.peers.iter().map(|(node, peer)| PeerFacts { node, peer: Some(peer), view: self })
     }
 
     /// The other nodes that have neither left nor been removed.

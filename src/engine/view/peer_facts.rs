@@ -14,19 +14,17 @@
 
 use super::View;
 use crate::election::peers::Peer;
-use crate::node::STARTUP_TIMEOUT;
 use crate::reach::ports::{self, TRY_INTERVAL};
 use crate::time::{self, Instant};
 use haclusterd_proto::cluster::Bid;
-use haclusterd_proto::control::{Health, MemberState};
+use haclusterd_proto::control::Health;
 use haclusterd_proto::findings::Findings;
-use haclusterd_proto::member::{CheckState, MemberRecord};
-use haclusterd_proto::ports::{Grade, PortState};
-use haclusterd_proto::reach::{Access, PortTest, Reach};
-use haclusterd_proto::readiness::{Readiness, RouterRank};
+use haclusterd_proto::member::MemberRecord;
+use haclusterd_proto::ports::PortState;
+use haclusterd_proto::reach::Reach;
+use haclusterd_proto::readiness::Readiness;
 use haclusterd_proto::{Level, NodeId, VipId};
 use ipnet::IpNet;
-use std::net::IpAddr;
 use std::time::Duration;
 
 /// A repeated message counts until this number of repetitions is missing.
@@ -39,9 +37,9 @@ const BROKEN_PATH: Duration = Duration::from_secs(1);
 /// The facts about one node, which may be this one.
 #[derive(Clone, Copy)]
 pub(crate) struct PeerFacts<'a> {
-    node: NodeId,
+    pub(super) node: NodeId,
     /// `None`: it is this node, or nothing has arrived from it.
-    peer: Option<&'a Peer>,
+    pub(super) peer: Option<&'a Peer>,
     pub(super) view: &'a View<'a>,
 }
 
@@ -53,10 +51,6 @@ pub(crate) struct Fingerprint {
 }
 
 impl<'a> PeerFacts<'a> {
-    pub(super) fn new(node: NodeId, peer: Option<&'a Peer>, view: &'a View<'a>) -> PeerFacts<'a> {
-        PeerFacts { node, peer, view }
-    }
-
     pub(crate) fn node(self) -> NodeId {
         self.node
     }
@@ -72,7 +66,7 @@ impl<'a> PeerFacts<'a> {
             self.is_relayed(),
             self.has_left(),
             self.has_old_voters(),
-            self.is_unhealthy(),
+            self.peer.is_some_and(Peer::is_unhealthy),
             !self.held_down().is_zero(),
             self.findings().is_some(),
             self.reach().is_some(),
@@ -123,31 +117,6 @@ impl<'a> PeerFacts<'a> {
         Some(self.view.now.since(self.peer?.last_advert_at()?))
     }
 
-    /// Its presence, as `haclusterd members` shows it.
-    pub(crate) fn state(self) -> MemberState {
-        if self.has_left() {
-            return MemberState::Left;
-        }
-        if self.is_me() || self.is_relayed() {
-            return MemberState::Alive;
-        }
-
-        let Some(peer) = self.peer else {
-            let may_connect = self.view.node.is_starting(self.view.now);
-            return if may_connect { MemberState::Joining } else { MemberState::Failed };
-        };
-        match self.silence() {
-            None if self.view.now < peer.first_known_at() + STARTUP_TIMEOUT => MemberState::Joining,
-            // Gossip also brings the records of members that were lost before this daemon started.
-            None => MemberState::Failed,
-            Some(_) if !self.is_alive() => MemberState::Failed,
-            Some(silence) if silence >= peer.suspect_after(&self.view.election.timers) => {
-                MemberState::Suspect
-            }
-            Some(_) => MemberState::Alive,
-        }
-    }
-
     /// When its presence or its health has last changed.
     pub(crate) fn changed_at(self) -> Instant {
         match self.peer {
@@ -191,7 +160,7 @@ impl<'a> PeerFacts<'a> {
         }
 
         let gets_vote = view.is_third(self.node) && view.election.voters.set().is_some_and(|set| !set.chosen);
-        let advert_may_lag = !self.is_me() && view.now.since(self.changed_at()) < MAX_ADVERT_LAG;
+        let advert_may_lag = self.peer.is_some_and(|peer| view.now.since(peer.changed_at()) < MAX_ADVERT_LAG);
         self.health() == Some(Health::Unknown) || gets_vote || advert_may_lag
     }
 
@@ -236,11 +205,6 @@ impl<'a> PeerFacts<'a> {
         })
     }
 
-    /// `None`: it reports no such virtual router.
-    pub(crate) fn router(self, id: VipId) -> Option<RouterRank> {
-        self.readiness()?.router(id)
-    }
-
     // Checks.
 
     /// The worst result of its checks. `None`: its record has not arrived.
@@ -249,19 +213,6 @@ impl<'a> PeerFacts<'a> {
             return Some(self.view.node.health.checks.health());
         }
         Some(self.record()?.health)
-    }
-
-    /// Whether one of its checks has neither passed nor failed yet.
-    pub(crate) fn has_unproven_check(self) -> bool {
-        match self.record() {
-            Some(record) => record.checks.iter().any(CheckState::is_unproven),
-            None => self.is_me() && self.view.node.health.checks.states().iter().any(CheckState::is_unproven),
-        }
-    }
-
-    /// What its last advert says.
-    pub(super) fn is_unhealthy(self) -> bool {
-        self.peer.is_some_and(Peer::is_unhealthy)
     }
 
     /// How long it will still be in hold-down for any VIP. Zero: it is not.
@@ -273,15 +224,10 @@ impl<'a> PeerFacts<'a> {
         }
     }
 
-    /// When another node's daemon has started, at the latest. `None`: it has sent no advert.
-    pub(crate) fn started_at(self) -> Option<Instant> {
-        self.peer?.started_at()
-    }
-
     /// What another node's checks have found, and when that arrived. `None`: it has reported nothing lately.
     pub(crate) fn findings(self) -> Option<(&'a Findings, Instant)> {
         let (findings, at) = self.peer?.findings()?;
-        (self.view.now.since(at) < self.lifetime(Duration::ZERO)).then_some((findings, at))
+        (self.view.now.since(at) < lifetime(Duration::ZERO, self.view)).then_some((findings, at))
     }
 
     // Ports.
@@ -299,16 +245,6 @@ impl<'a> PeerFacts<'a> {
         if self.is_alive() { self.last_ports(vip) } else { None }
     }
 
-    /// T3: what its closed ports mean for the VIP.
-    pub(crate) fn grade(self, vip: VipId) -> Grade {
-        self.ports(vip).map(|state| state.grade).unwrap_or_default()
-    }
-
-    /// The closed ports that count against it.
-    pub(crate) fn lacks(self, vip: VipId) -> impl Iterator<Item = u16> {
-        self.ports(vip).into_iter().filter(|state| state.grade != Grade::Fine).flat_map(PortState::closed)
-    }
-
     /// Whether its sites are known as they are since the last start or reload of its nginx and its daemon, or cannot be.
     pub(crate) fn has_surveyed(self) -> bool {
         let sites = &self.view.node.sites;
@@ -320,39 +256,22 @@ impl<'a> PeerFacts<'a> {
 
     // Network.
 
-    /// Its own address in each subnet of the VIPs.
-    pub(crate) fn subnets(self) -> Vec<IpNet> {
-        match self.reach() {
-            Some(reach) => ports::subnets(&reach.addresses).collect(),
-            None if self.is_me() => self.view.node.ports.subnets.all().to_vec(),
-            None => Vec::new(),
+    /// Its own address in each subnet of the VIPs. `None`: it has reported nothing lately.
+    pub(crate) fn subnets(self) -> Option<Vec<IpNet>> {
+        if self.is_me() {
+            return Some(self.view.node.ports.subnets.all().to_vec());
         }
-    }
-
-    /// Whether another node reports that a further interface of the VIP is down.
-    pub(crate) fn has_link_down(self, vip: VipId) -> bool {
-        self.reach().is_some_and(|reach| reach.links_down.binary_search(&vip).is_ok())
-    }
-
-    /// Whether another node reports that some host answers it in the subnet of this address of its own.
-    pub(crate) fn has_neighbor_at(self, address: IpAddr) -> bool {
-        let result = PortTest { node: self.node, socket: (address, 0).into(), access: Access::Accepted };
-        self.reach().is_some_and(|reach| reach.tests.contains(&result))
-    }
-
-    /// Whether it is one of two voters, and its gateway does not answer.
-    pub(crate) fn misses_gateway(self) -> bool {
-        self.readiness().is_some_and(|readiness| readiness.misses_gateway)
+        Some(ports::subnets(&self.reach()?.addresses).collect())
     }
 
     /// Another node's port tests, and the state of its VIPs. `None`: it has reported nothing lately.
     pub(crate) fn reach(self) -> Option<&'a Reach> {
         let (reach, at) = self.peer?.reach()?;
-        (self.view.now.since(at) < self.lifetime(TRY_INTERVAL)).then_some(reach)
+        (self.view.now.since(at) < lifetime(TRY_INTERVAL, self.view)).then_some(reach)
     }
 
     /// A failed node keeps its readiness, so that it is still known as the backup of its virtual routers.
-    pub(super) fn readiness(self) -> Option<&'a Readiness> {
+    pub(crate) fn readiness(self) -> Option<&'a Readiness> {
         if self.is_me() {
             return Some(&self.view.node.readiness);
         }
@@ -360,13 +279,13 @@ impl<'a> PeerFacts<'a> {
         let peer = self.peer?;
         let (readiness, at) = peer.readiness()?;
         let age = peer.last_advert_at()?.since(at);
-        (!peer.left() && age < self.lifetime(TRY_INTERVAL)).then_some(readiness)
+        (!peer.left() && age < lifetime(TRY_INTERVAL, self.view)).then_some(readiness)
     }
+}
 
-    /// How long a message counts that is repeated with the first advert to all members after this pause.
-    fn lifetime(self, pause: Duration) -> Duration {
-        let peers = self.view.election.peers.len().max(self.view.election.listed_peers());
-        let between_adverts = Duration::from_secs(time::idle_pause(peers).into());
-        (between_adverts + pause) * VALID_REPETITIONS
-    }
+/// How long a message counts that is repeated with the first advert to all members after this pause.
+fn lifetime(pause: Duration, view: &View) -> Duration {
+    let peers = view.election.peers.len().max(view.election.listed_peers());
+    let between_adverts = Duration::from_secs(time::idle_pause(peers).into());
+    (between_adverts + pause) * VALID_REPETITIONS
 }

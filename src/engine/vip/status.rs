@@ -172,9 +172,10 @@ impl Vip {
         }
 
         // L3: that only becomes a problem if it lasts.
-        for peer in view.active().filter(|peer| peer.grade(self.id()) == Grade::Lacking) {
+        for peer in view.active() {
+            let Some(state) = peer.ports(self.id()).filter(|it| it.grade == Grade::Lacking) else { continue };
             if Some(peer.node()) != self.ownership.node() && self.fitness(view).allows(peer.node()) {
-                let (node, ports) = (view.name_of(peer.node()), ports::in_words(peer.lacks(self.id())));
+                let (node, ports) = (view.name_of(peer.node()), ports::in_words(state.lacks()));
                 notes.push(format!("{}: {node} does not listen on {ports}", self.name()));
             }
         }

@@ -8,10 +8,11 @@ use crate::interface::Action;
 use crate::outbox::Outbox;
 use crate::text::reason::{Ineligible, RouterReason};
 use crate::time::{Instant, ms};
-use crate::view::View;
+use crate::view::{PeerFacts, View};
 use crate::vip::Vips;
 use haclusterd_proto::VipId;
 use haclusterd_proto::control::{Vip, VipPriority, VipState};
+use haclusterd_proto::readiness::RouterRank;
 use std::collections::BTreeMap;
 
 /// The last known master counts until so many of its adverts are missing.
@@ -254,6 +255,11 @@ impl RouterState {
         Some(tracks.iter().map(|track| track.check.clone()).collect())
     }
 
+    /// What the node has last reported about this router. `None`: it has no such router.
+    pub(crate) fn rank_of(&self, node: PeerFacts) -> Option<RouterRank> {
+        node.readiness()?.router(self.id())
+    }
+
     /// Each node's priority for this router, as far as it is known.
     fn priorities(&self, view: &View) -> Vec<VipPriority> {
         let mut priorities = Vec::new();
@@ -261,7 +267,7 @@ impl RouterState {
         for peer in view.active().filter(|peer| !view.election.is_witness(peer.node())) {
             let rank = match peer.record() {
                 _ if peer.is_me() => Some(self.rank()),
-                Some(_) => peer.router(self.id()),
+                Some(_) => self.rank_of(peer),
                 None => continue,
             };
             let priority = rank.and_then(|rank| rank.priority);

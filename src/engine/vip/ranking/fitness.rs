@@ -95,12 +95,11 @@ impl<'a> Fitness<'a> {
 
     /// Whether the node has an address in one of the VIP's subnets. `None`: that is unknown, or routes lead to the VIP.
     pub(super) fn is_in_subnet(&self, node: NodeId) -> Option<bool> {
-        let peer = self.view.of(node);
-        if self.facts.is_routed || self.config.has_routes || (!peer.is_me() && peer.reach().is_none()) {
+        if self.facts.is_routed || self.config.has_routes {
             return None;
         }
 
-        let subnets = peer.subnets();
+        let subnets = self.view.of(node).subnets()?;
         let is_in = subnets.iter().any(|net| self.config.ips.iter().any(|ip| net.contains(ip)));
         (is_in || subnets.len() < Reach::MAX_ADDRESSES).then_some(is_in)
     }
@@ -140,7 +139,7 @@ impl<'a> Fitness<'a> {
 
     /// Why the node's closed ports count against it. `None`: they do not.
     pub(crate) fn closed_ports(&self, node: NodeId) -> Option<Ineligible> {
-        let ports: Vec<u16> = self.view.of(node).lacks(self.config.id).collect();
+        let ports: Vec<u16> = self.view.of(node).ports(self.config.id)?.lacks().collect();
         (!ports.is_empty()).then_some(Ineligible::ClosedPorts(ports))
     }
 
@@ -201,7 +200,7 @@ impl<'a> Fitness<'a> {
         if node == self.view.me() {
             self.facts.link_down.is_some()
         } else {
-            self.view.of(node).has_link_down(self.config.id)
+            self.view.of(node).reach().is_some_and(|reach| reach.has_link_down(self.config.id))
         }
     }
 
@@ -258,7 +257,7 @@ impl<'a> Fitness<'a> {
             return None;
         }
 
-        let ports = |node| self.view.of(node).lacks(self.config.id).count();
+        let ports = |node| self.fit(node).lacks;
         let sites = |node| self.lacking_sites(node).len();
         if ports(next) > owner.map_or(0, ports) {
             self.closed_ports(next)

@@ -1,6 +1,7 @@
 //! Whether a move from this node to a better one would help clients (G1 to G3).
 
 use super::{Fitness, Place, Ranking};
+use crate::election::peers::Peer;
 use crate::node::history::History;
 use crate::reach::ports::trial::Proof;
 use crate::sites::Lack;
@@ -193,14 +194,16 @@ impl<'a> Switchover<'a> {
     /// G9: the target's process runs, but may not listen yet. With binding ports, it says so itself.
     fn wait_for_start(&self, target: NodeId, since: Instant) -> Duration {
         let Fitness { config, view, .. } = self.fitness;
-        let (target, own_ports) = (view.of(target), view.node.listening.of(config.id));
-        let has_same_ports = target.ports(config.id).is_some_and(|it| it.needed == own_ports.state().needed);
+        let own_ports = view.node.listening.of(config.id);
+        let has_same_ports =
+            view.of(target).ports(config.id).is_some_and(|it| it.needed == own_ports.state().needed);
         if config.start_time.is_zero() || (own_ports.binds() && has_same_ports) {
             return Duration::ZERO;
         }
 
-        let started_at = if config.starts_with_daemon { target.started_at() } else { None };
-        let last_start = self.fitness.checks_of(target.node()).recovered_at(since).max(started_at);
+        let daemon_start = view.election.peers.get(target).and_then(Peer::started_at);
+        let started_at = if config.starts_with_daemon { daemon_start } else { None };
+        let last_start = self.fitness.checks_of(target).recovered_at(since).max(started_at);
         last_start.map_or(Duration::ZERO, |at| (at + config.start_time).since(since))
     }
 
@@ -213,14 +216,16 @@ impl<'a> Switchover<'a> {
         }
 
         // The first report of its addresses can be lost.
-        if view.of(target).subnets().is_empty() && !ports.addresses_of(view.me()).is_empty() {
+        if view.of(target).subnets().is_none_or(|all| all.is_empty())
+            && !ports.addresses_of(view.me()).is_empty()
+        {
             wait = MAX_TEST_TIME;
         }
 
         for address in ports.unreached_since(target, since) {
             if !view.node.ports.has_tested(view.me(), address) {
                 wait = wait.max(MAX_TEST_TIME);
-            } else if view.of(target).has_neighbor_at(address) {
+            } else if view.of(target).reach().is_some_and(|reach| reach.has_neighbor(target, address)) {
                 // On a private VLAN, the nodes only reach their gateway.
                 wait = wait.max(ISOLATED_TEST_TIME);
             } else {
