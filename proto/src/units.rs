@@ -62,6 +62,8 @@ pub struct BadUnit {
 impl Priority {
     /// The priority of a node whose configuration sets none.
     pub const DEFAULT: Priority = Priority(100);
+    /// In a bid, it can also say that the node is blocked, or that the owner in a pair is blind or unconfirmed.
+    pub const LOWEST: Priority = Priority(1);
 }
 
 impl MacAddr {

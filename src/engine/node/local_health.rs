@@ -114,7 +114,7 @@ impl LocalHealth {
 
     /// Whether these checks only make the node ineligible because they have no result yet.
     pub(crate) fn awaits_results(&self, tracks: Option<&[Track]>) -> bool {
-        let is_eligible = |trust| self.priority(Priority(1), tracks, trust).is_some();
+        let is_eligible = |trust| self.priority(Priority::DEFAULT, tracks, trust).is_some();
         !is_eligible(Trust::Nothing) && is_eligible(Trust::All)
     }
 

@@ -30,14 +30,14 @@ impl Footing {
         bid.priority = bid.priority.map(|priority| match self {
             Footing::Usual => priority,
             Footing::Alone => priority.max(Priority(2)),
-            Footing::Unconfirmed => Priority(1),
+            Footing::Unconfirmed => Priority::LOWEST,
         });
     }
 
     fn of(bid: &Bid) -> Footing {
         match (bid.ready, bid.priority) {
             (true, _) => Footing::Usual,
-            (false, Some(Priority(1))) => Footing::Unconfirmed,
+            (false, Some(Priority::LOWEST)) => Footing::Unconfirmed,
             (false, _) => Footing::Alone,
         }
     }

@@ -278,7 +278,7 @@ impl Tenure {
     /// The priority in this node's adverts. Without `preempt`, that of a blind owner is the lowest one, so that the VIP stays where
     /// clients have used it.
     pub(crate) fn advertised(&self, priority: Priority, preempt: bool) -> Priority {
-        if self.is_blind() && !preempt { Priority(1) } else { priority }
+        if self.is_blind() && !preempt { Priority::LOWEST } else { priority }
     }
 
     fn stopped_at(&self) -> Option<Instant> {

@@ -129,9 +129,7 @@ impl Vip {
             return None;
         }
         let priority = self.tenure.advertised(self.checks(view).candidate_priority()?, self.config.preempt);
-        // Port tests can be missing on other nodes. The lowest priority keeps those from handing the VIP over to a blocked node.
-        let is_blocked = self.link_down().is_some() || self.fitness(view).blockage(view.me()).is_some();
-        Some(if is_blocked || self.checks(view).has_no_port() { Priority(1) } else { priority })
+        Some(self.fitness(view).advertised_priority(priority))
     }
 
     // The ranking.

@@ -1,5 +1,6 @@
 //! What one VIP's port tests, sites, cloud and settings say about each node, beyond that node's own [`Fit`].
 
+use super::Place;
 use crate::interface::VipConfig;
 use crate::reach::{Reachability, VipPorts};
 use crate::sites::{Comparison, Lack};
@@ -9,10 +10,10 @@ use crate::vip::bids::Bids;
 use crate::vip::cloud::CloudState;
 use crate::vip::own_checks::OwnChecks;
 use crate::vip::pin::Pin;
-use haclusterd_proto::NodeId;
 use haclusterd_proto::ports::Grade;
 use haclusterd_proto::ranking::Service;
 use haclusterd_proto::reach::Reach;
+use haclusterd_proto::{NodeId, Priority};
 use std::collections::BTreeSet;
 
 /// Why an owner whose checks pass may have closed all ports.
@@ -183,19 +184,6 @@ impl<'a> Fitness<'a> {
         Some(if is_shared { Closure::Everywhere } else { Closure::Outage })
     }
 
-    /// The priority that operators are shown. A blocked or blind node advertises 1 instead.
-    pub(super) fn real_priority(&self, node: NodeId, advertised: u8) -> u8 {
-        let peer = self.view.of(node);
-        match peer.record() {
-            _ if advertised != 1 => advertised,
-            _ if peer.is_me() => number(self.checks.candidate_priority()),
-            Some(record) if self.has_link_down(node) || self.blockage(node).is_some() => {
-                record.priority.unwrap_or(record.base_priority)
-            }
-            _ => advertised,
-        }
-    }
-
     pub(crate) fn has_link_down(&self, node: NodeId) -> bool {
         if node == self.view.me() {
             self.facts.link_down.is_some()
@@ -228,6 +216,33 @@ impl<'a> Fitness<'a> {
             self.facts.is_held()
         } else {
             self.bids.claim(self.view.of(node)).is_some()
+        }
+    }
+
+    // Priorities.
+
+    /// What this node advertises instead of its priority. Other nodes may have missed why it could not serve the VIP. The lowest
+    /// priority still keeps them from handing it over.
+    pub(crate) fn advertised_priority(&self, priority: Priority) -> Priority {
+        let is_blocked = self.facts.link_down.is_some() || self.blockage(self.view.me()).is_some();
+        if is_blocked || self.checks.has_no_port() { Priority::LOWEST } else { priority }
+    }
+
+    /// The reverse, for any node: the priority that operators are shown.
+    pub(super) fn real_priority(&self, place: &Place) -> u8 {
+        let Place { node, bid, .. } = *place;
+        if bid.priority != Some(Priority::LOWEST) {
+            return place.priority();
+        }
+        if node == self.view.me() {
+            return number(self.checks.candidate_priority());
+        }
+
+        match self.view.of(node).record() {
+            Some(record) if self.has_link_down(node) || self.blockage(node).is_some() => {
+                record.priority.unwrap_or(record.base_priority)
+            }
+            _ => place.priority(),
         }
     }
 

@@ -47,7 +47,7 @@ impl Ranking {
         let is_reached = !view.of(owner.node).misses(next.node) && !view.of(next.node).misses(owner.node);
         if next.fit.service() != Service::Serves
             || !is_reached
-            || next.priority() <= 1
+            || next.bid.priority <= Some(Priority::LOWEST)
             || owner.priority() < next.priority()
         {
             return None;
@@ -75,7 +75,7 @@ impl Ranking {
                 _ => continue,
             };
             let place = self.place(peer.node()).filter(|place| !place.fit.is_last_resort);
-            let priority = place.map(|place| fitness.real_priority(place.node, place.priority()));
+            let priority = place.map(|place| fitness.real_priority(place));
             if priority != general {
                 priorities.push(VipPriority { node: view.name_of(peer.node()), priority });
             }
@@ -148,7 +148,7 @@ impl Ranking {
         }
         let Some(best) = self.best_except(own) else { return sole_reason(own, fitness) };
 
-        let priority = fitness.real_priority(own.node, own.priority());
+        let priority = fitness.real_priority(own);
         let name = view.name_of(best.node);
         let is_healthy = own.fit.is_sound();
 
@@ -188,7 +188,7 @@ impl Ranking {
 fn sole_reason(owner: &Place, fitness: &Fitness) -> OwnerReason {
     match &fitness.config.role {
         Some(role) => OwnerReason::HasRole(fitness.view.name_of(owner.node), role.clone()),
-        None => OwnerReason::OnlyCandidate(fitness.real_priority(owner.node, owner.priority())),
+        None => OwnerReason::OnlyCandidate(fitness.real_priority(owner)),
     }
 }
 
