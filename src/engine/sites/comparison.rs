@@ -17,15 +17,12 @@ pub(super) struct Host {
     pub report: Option<Arc<SiteReport>>,
 }
 
-impl PartialEq for Host {
-    /// Reports can be large, and each new one is a change.
-    fn eq(&self, other: &Host) -> bool {
-        let key = |host: &Host| (host.node, host.is_in_standby, host.report.as_ref().map(Arc::as_ptr));
-        key(self) == key(other) && self.name == other.name
-    }
-}
-
 impl Host {
+    /// Whether only their reports can differ. Those can be too large to compare.
+    pub(super) fn is_same_member(&self, other: &Host) -> bool {
+        (self.node, &self.name, self.is_in_standby) == (other.node, &other.name, other.is_in_standby)
+    }
+
     pub(super) fn sites(&self) -> Option<&Sites> {
         Some(&self.report.as_ref()?.survey.as_ref()?.sites)
     }
@@ -68,7 +65,7 @@ fn find(sites: &Sites, socket: SocketAddr, name: &str) -> Option<Tls> {
 }
 
 /// All that distinguishes one VIP's comparison from another's. Most VIPs have the same, so the work does not grow with their number.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Scope {
     /// The VIP's addresses. One on which no host listens by name is replaced by its wildcard.
     pub ips: BTreeSet<IpAddr>,
@@ -108,6 +105,7 @@ impl Lack {
 /// How the hosts compare for the VIPs of one [`Scope`].
 #[derive(Default)]
 pub(crate) struct Comparison {
+    pub(super) scope: Scope,
     /// In their order, so expired certificates come last.
     lacks: BTreeMap<NodeId, Vec<Lack>>,
     /// The sites that each host has not loaded.
@@ -129,7 +127,7 @@ impl Comparison {
             return None;
         }
 
-        let mut comparison = Comparison { has_sites, ..Comparison::default() };
+        let mut comparison = Comparison { scope: scope.clone(), has_sites, ..Comparison::default() };
         let peers = Peers { all, candidates: &hosts, knows_sharing: scope.knows_sharing };
         let (needs, expired_until) = (needs(scope, &hosts), expired_until(hosts.iter().copied()));
         for host in &hosts {

@@ -48,8 +48,10 @@ pub enum Listing {
 #[derive(Clone, Default)]
 pub(crate) struct Sites {
     own: Arc<SiteReport>,
-    /// The last [`Action::PublishSites`](crate::Action::PublishSites). `None`: there was none.
-    published: Option<Arc<SiteReport>>,
+    /// An [`Action::PublishSites`](crate::Action::PublishSites) has had `own` as it is now.
+    is_published: bool,
+    /// A report has changed since the hosts were last compared.
+    has_news: bool,
     /// The daemon has begun to report this host's sites.
     is_listed: bool,
     /// See [`Scope::knows_sharing`].
@@ -91,6 +93,7 @@ impl Sites {
     /// Handles [`Input::Sites`](crate::Input::Sites).
     pub(crate) fn receive(&mut self, from: NodeId, report: Arc<SiteReport>) {
         self.of_others.insert(from, report);
+        self.has_news = true;
     }
 
     /// Handles [`Input::Listed`](crate::Input::Listed).
@@ -146,7 +149,14 @@ impl Sites {
         let mut own = SiteReport::clone(&self.own);
         change(&mut own);
         if own != *self.own {
-            self.own = Arc::new(own);
+            *self.own_mut() = own;
         }
+    }
+
+    /// For a change that is certain.
+    fn own_mut(&mut self) -> &mut SiteReport {
+        self.is_published = false;
+        self.has_news = true;
+        Arc::make_mut(&mut self.own)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::comparison::{self, Comparison, Host, Scope};
 use super::{SiteOverview, Sites};
+use crate::election::voters::Voters;
 use crate::interface::VipConfig;
 use crate::time::Instant;
 use crate::view::View;
@@ -25,45 +26,68 @@ impl Engine {
             return;
         }
 
-        let mut sites = std::mem::take(&mut self.node.sites);
+        self.node.sites.forget_removed(&self.election.voters);
         let (view, me) = (self.view(now), self.me());
-        sites.of_others.retain(|node, _| !view.election.voters.is_removed(*node));
-
+        let hosts = self.node.sites.hosts(&view);
         let knows_sharing = view.other_members().all(|node| view.of(node).has_level(Level::FILES));
-        let ranks_all = comparison::ranks_all_vips(&sites.hosts(&view), knows_sharing);
+        let ranks_all = comparison::ranks_all_vips(&hosts, knows_sharing);
+
+        let sites = &mut self.node.sites;
         let mut vips = Vec::new();
-        for vip in
-            self.vips.iter().filter(|vip| (ranks_all || vip.config().ports.has_nginx) && !vip.has_router())
-        {
+        for vip in self.vips.iter() {
+            if vip.has_router() || !(ranks_all || vip.config().ports.has_nginx) {
+                continue;
+            }
             if let Some(owner) = vip.held_term().map(|_| me).or(vip.owner_node()) {
                 sites.follow_owner(vip.id(), owner, me);
             }
             vips.push(vip.config());
         }
-        let ids: BTreeSet<VipId> = vips.iter().map(|vip| vip.id).collect();
-        sites.owners.retain(|vip, _| ids.contains(vip));
 
-        let hosts = sites.hosts(&view);
-        if hosts != sites.overview.hosts() {
-            sites.review_inheritance(&hosts, &ids, me);
-        }
-        let has_new_level = std::mem::replace(&mut sites.knows_sharing, knows_sharing) != knows_sharing;
-        let changed = sites.compare(&vips, sites.hosts(&view));
+        let has_new_level = sites.knows_sharing != knows_sharing;
+        sites.knows_sharing = knows_sharing;
+        let changed = sites.update(&vips, hosts, me);
 
         self.vips.mark(changed);
         if has_new_level {
             self.vips.mark_all();
             self.outbox.due.state_changed();
         }
-        if !sites.published.as_ref().is_some_and(|published| Arc::ptr_eq(published, &sites.own)) {
-            sites.published = Some(sites.own.clone());
+        if !sites.is_published {
+            sites.is_published = true;
             self.outbox.push(Action::PublishSites(sites.own.clone()));
         }
-        self.node.sites = sites;
     }
 }
 
 impl Sites {
+    fn forget_removed(&mut self, voters: &Voters) {
+        let before = self.of_others.len();
+        self.of_others.retain(|node, _| !voters.is_removed(*node));
+        self.has_news |= self.of_others.len() < before;
+    }
+
+    /// Returns the VIPs that have got another comparison.
+    fn update(&mut self, vips: &[&VipConfig], mut hosts: Vec<Host>, me: NodeId) -> Vec<VipId> {
+        let ids: BTreeSet<VipId> = vips.iter().map(|vip| vip.id).collect();
+        self.owners.retain(|vip, _| ids.contains(vip));
+
+        let known = self.overview.hosts();
+        let are_hosts_new = self.has_news
+            || hosts.len() != known.len()
+            || !hosts.iter().zip(known).all(|(host, old)| host.is_same_member(old));
+        if are_hosts_new {
+            self.review_inheritance(&hosts, &ids, me);
+            // The inheritance is a part of this node's report.
+            if let Some(own) = hosts.iter_mut().find(|host| host.node == me) {
+                own.report = Some(self.own.clone());
+            }
+        }
+
+        self.has_news = false;
+        self.compare(vips, hosts, are_hosts_new)
+    }
+
     /// The members that may own VIPs, by name.
     fn hosts(&self, view: &View) -> Vec<Host> {
         // A member that has been off since this daemon's start is only in the cluster document.
@@ -89,7 +113,7 @@ impl Sites {
             return;
         }
 
-        let missing = self.by_vip.get(&vip).filter(|_| owner == me).and_then(|it| it.missing(me));
+        let missing = self.by_vip.get(&vip).filter(|_| owner == me).and_then(|it| it.missing(me)).cloned();
         if missing.is_none() && !self.own.inherited.iter().any(|it| it.vips.contains(&vip)) {
             return;
         }
@@ -99,12 +123,16 @@ impl Sites {
             before.and_then(|node| self.of_others.get(&node)).into_iter().flat_map(|it| &it.inherited);
         from.extend(earlier.filter(|it| it.vips.contains(&vip)).flat_map(|it| &it.from));
 
-        let inherited = &mut Arc::make_mut(&mut self.own).inherited;
-        inherited.retain_mut(|it| !(it.vips.remove(&vip) && it.vips.is_empty()));
-        let Some(missing) = missing else { return };
-        match inherited.iter_mut().find(|it| it.sites == *missing && it.from == from) {
+        let inherited = &mut self.own_mut().inherited;
+        for entry in inherited.iter_mut() {
+            entry.vips.remove(&vip);
+        }
+        inherited.retain(|entry| !entry.vips.is_empty());
+
+        let Some(sites) = missing else { return };
+        match inherited.iter_mut().find(|entry| entry.sites == sites && entry.from == from) {
             Some(same) => drop(same.vips.insert(vip)),
-            None => inherited.push(Inheritance { vips: [vip].into(), from, sites: missing.clone() }),
+            None => inherited.push(Inheritance { vips: [vip].into(), from, sites }),
         }
     }
 
@@ -129,9 +157,7 @@ impl Sites {
         });
     }
 
-    /// Returns the VIPs that have got another comparison.
-    fn compare(&mut self, vips: &[&VipConfig], hosts: Vec<Host>) -> Vec<VipId> {
-        let are_hosts_new = hosts != self.overview.hosts();
+    fn compare(&mut self, vips: &[&VipConfig], hosts: Vec<Host>, are_hosts_new: bool) -> Vec<VipId> {
         let known = if are_hosts_new { BTreeMap::new() } else { std::mem::take(&mut self.by_scope) };
         let sockets = hosts.iter().filter_map(Host::sites).flat_map(|sites| sites.keys());
         let named_ips: BTreeSet<IpAddr> = sockets.map(|socket| socket.ip()).collect();
@@ -145,10 +171,13 @@ impl Sites {
             by_vip.extend(comparison.clone().map(|comparison| (vip.id, comparison)));
         }
 
-        let address = |all: &BTreeMap<VipId, Arc<Comparison>>, vip| all.get(vip).map(Arc::as_ptr);
-        let all = by_vip.keys().chain(self.by_vip.keys());
-        let changed: Vec<VipId> =
-            all.filter(|vip| address(&by_vip, vip) != address(&self.by_vip, vip)).copied().collect();
+        let mut changed = Vec::new();
+        for vip in by_vip.keys().chain(self.by_vip.keys()) {
+            let (new, old) = (by_vip.get(vip), self.by_vip.get(vip));
+            if are_hosts_new || new.map(|it| &it.scope) != old.map(|it| &it.scope) {
+                changed.push(*vip);
+            }
+        }
 
         if are_hosts_new || !changed.is_empty() {
             self.overview =
