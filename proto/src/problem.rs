@@ -2,7 +2,7 @@
 
 mod catalog;
 
-pub use catalog::{ProblemKind, REMOVED, recover_command};
+pub use catalog::{Code, ProblemKind, REMOVED, recover_command};
 use serde::{Deserialize, Serialize};
 use std::hash::Hasher;
 use std::time::Duration;
@@ -89,47 +89,16 @@ impl Problem {
         self.class().is_none_or(|class| self.age_ms.unwrap_or(0) >= class.visible_after_ms)
     }
 
-    /// Whether this is [`ProblemKind::Removed`].
+    /// Whether it has this code.
     #[must_use]
-    pub fn is_removal(&self) -> bool {
-        self.code == Problem::from(ProblemKind::Removed).code
+    pub fn is(&self, code: Code) -> bool {
+        self.code == code.as_str()
     }
 
-    /// Whether this is [`ProblemKind::NoCarrier`].
+    /// Whether it has one of these codes.
     #[must_use]
-    pub(crate) fn is_lost_carrier(&self) -> bool {
-        self.code == Problem::from(ProblemKind::NoCarrier { node: "", interface: "" }).code
-    }
-
-    /// Whether this is [`ProblemKind::TooOld`]. The other kinds with its code have an instance.
-    #[must_use]
-    pub(crate) fn is_refusal(&self) -> bool {
-        self.instance == 0
-            && self.code == Problem::from(ProblemKind::TooOld { node: "", is_pair: false }).code
-    }
-
-    /// Whether this is [`ProblemKind::StateUnwritable`].
-    #[must_use]
-    pub fn is_unwritable_state(&self) -> bool {
-        self.code == Problem::from(ProblemKind::StateUnwritable { node: "", error: "" }).code
-    }
-
-    /// Whether this is [`ProblemKind::FilesEdited`].
-    #[must_use]
-    pub fn is_about_edits(&self) -> bool {
-        self.code == Problem::from(ProblemKind::FilesEdited { node: "", files: "", is_live: false }).code
-    }
-
-    /// Whether it names a site that its subject would not serve, or soon will not.
-    #[must_use]
-    pub fn is_about_sites(&self) -> bool {
-        let (node, sites) = ("", "");
-        let kinds = [
-            ProblemKind::LacksSites { node, sites },
-            ProblemKind::OwnerLacksSites { node, sites, vip: "" },
-            ProblemKind::OldCertificate { node, sites, has_expired: true, time: "" },
-        ];
-        kinds.into_iter().any(|kind| Problem::from(kind).code == self.code)
+    pub fn is_any(&self, codes: &[Code]) -> bool {
+        codes.iter().any(|code| self.is(*code))
     }
 
     fn class(&self) -> Option<&'static Class> {

@@ -3,7 +3,7 @@
 use crate::control::{Degree, Health, Member, MemberState, Mode, Removal, Snapshot, Vip, VipState};
 use crate::member::CheckState;
 pub use crate::problem::Problem;
-use crate::problem::{ProblemKind, recover_command};
+use crate::problem::{Code, ProblemKind, recover_command};
 use crate::ranking::Service;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -43,29 +43,29 @@ pub struct Summary {
 
 impl Summary {
     /// The codes of the problems for which a VIP does not count as served.
-    pub const OUTAGE_CODES: [&str; 6] = [
-        "vip_owner_fails",
-        "vip_moving",
-        "vip_owner_unknown",
-        "vip_unowned",
-        "vip_conflict",
-        "vip_unreachable",
+    pub const OUTAGE_CODES: [Code; 6] = [
+        Code::OwnerFails,
+        Code::Moving,
+        Code::OwnerUnknown,
+        Code::Unowned,
+        Code::OnTwoHosts,
+        Code::Unreachable,
     ];
 
     /// The codes of the problems that only say that other nodes are silent.
-    const SILENCE_CODES: [&str; 6] = [
-        "no_majority",
-        "voter_out_of_contact",
-        "node_failed",
-        "node_suspect",
-        "node_stopped",
-        "node_in_maintenance",
+    const SILENCE_CODES: [Code; 6] = [
+        Code::NoMajority,
+        Code::VoterOutOfContact,
+        Code::Failed,
+        Code::Suspect,
+        Code::Stopped,
+        Code::InMaintenance,
     ];
 
     /// The problem that this node has no carrier, and so cannot know whether the others run.
     #[must_use]
     pub fn lost_carrier(&self) -> Option<&Problem> {
-        self.problems.first().filter(|problem| problem.is_lost_carrier())
+        self.problems.first().filter(|problem| problem.is(Code::NoCarrier))
     }
 
     /// Why this VIP does not count as served. `None`: it does, or this node was removed.
@@ -73,7 +73,7 @@ impl Summary {
     pub fn problem_of(&self, vip: &str) -> Option<&Problem> {
         self.problems
             .iter()
-            .find(|it| it.subject.as_deref() == Some(vip) && Summary::OUTAGE_CODES.contains(&&*it.code))
+            .find(|it| it.subject.as_deref() == Some(vip) && it.is_any(&Summary::OUTAGE_CODES))
     }
 
     /// The state as people read it.
@@ -85,7 +85,7 @@ impl Summary {
     /// Whether the node that has made this summary was removed from the cluster.
     #[must_use]
     pub fn is_of_removed_node(&self) -> bool {
-        self.problems.iter().any(Problem::is_removal)
+        self.problems.iter().any(|it| it.is(Code::Removed))
     }
 }
 
@@ -122,7 +122,9 @@ impl Snapshot {
         let served = self.vips.len() - problems.len();
 
         // A refused node seems to have failed, but it runs. Starting it would not help, and a recovery could cause two owners.
-        let (refusals, reported): (Vec<_>, Vec<_>) = reported.into_iter().partition(Problem::is_refusal);
+        // The other kinds with that code have an instance.
+        let (refusals, reported): (Vec<_>, Vec<_>) =
+            reported.into_iter().partition(|it| it.is(Code::TooOld) && it.instance == 0);
         let is_refused = |name: &String| refusals.iter().any(|it| it.subject.as_ref() == Some(name));
         problems.extend(refusals.iter().cloned());
 
@@ -150,13 +152,13 @@ impl Snapshot {
         };
 
         // A removed node takes the members for strangers, so its other remedies would harm the cluster.
-        if problems.iter().any(Problem::is_removal) {
-            problems.retain(Problem::is_removal);
+        if problems.iter().any(|it| it.is(Code::Removed)) {
+            problems.retain(|it| it.is(Code::Removed));
         }
         // Without a carrier, all other nodes seem to have failed. Starting them would not help, and a recovery would harm.
-        if let Some(at) = problems.iter().position(Problem::is_lost_carrier) {
+        if let Some(at) = problems.iter().position(|it| it.is(Code::NoCarrier)) {
             let cause = problems.remove(at);
-            problems.retain(|problem| !Summary::SILENCE_CODES.contains(&&*problem.code));
+            problems.retain(|problem| !problem.is_any(&Summary::SILENCE_CODES));
             problems.insert(0, cause);
         }
 
@@ -460,7 +462,7 @@ impl Snapshot {
                 let option = if removal == Removal::PoweredOff { " --powered-off" } else { "" };
                 self.on_manager(&format!("haclusterd remove {node}{option}"))
             });
-            let (remove, port) = (remove.as_deref(), self.port_to_open(member));
+            let (remove, port) = (remove.as_deref().zip(member.removal), self.port_to_open(member));
             let kind = match state {
                 _ if member.unreadable => ProblemKind::NoReadableAdverts { node },
                 _ if member.standby => ProblemKind::InMaintenance { node, start },

@@ -12,6 +12,7 @@
 use super::{Class, Problem, Scope, instance};
 use crate::Level;
 use crate::cloud::Cloud;
+use crate::control::Removal;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
@@ -32,6 +33,23 @@ macro_rules! catalog {
         #[non_exhaustive]
         pub enum ProblemKind<'a> {
             $($(#[$doc])* $kind $({ $($field: $type),+ })?,)+
+        }
+
+        /// The code of each kind, for [`Problem::is`]. Some kinds have the same one.
+        #[derive(Debug, Clone, Copy)]
+        #[allow(missing_docs, reason = "see `ProblemKind`")]
+        pub enum Code {
+            $($kind,)+
+        }
+
+        impl Code {
+            /// See [`Problem::code`].
+            #[must_use]
+            pub fn as_str(self) -> &'static str {
+                match self {
+                    $(Code::$kind => $code,)+
+                }
+            }
         }
 
         impl ProblemKind<'_> {
@@ -217,12 +235,12 @@ catalog! {
         text: "{node} reaches no other node, because its interface {interface} is down or has no carrier";
         fix: format!("check its cable, and the switch or host at the other end: ip link show {interface}");
     }
-    Failed { node: &'a str, start: &'a str, port: u16, remove: Option<&'a str> } = "node_failed", Everywhere {
+    Failed { node: &'a str, start: &'a str, port: u16, remove: Option<(&'a str, Removal)> } = "node_failed", Everywhere {
         subject: node;
         text: "{node} has failed: no adverts are received from it";
         fix: start_or_remove(node, &start_or_reach(start, port), remove);
     }
-    Stopped { node: &'a str, start: &'a str, remove: Option<&'a str> } = "node_stopped", Everywhere {
+    Stopped { node: &'a str, start: &'a str, remove: Option<(&'a str, Removal)> } = "node_stopped", Everywhere {
         subject: node;
         text: "{node} was stopped";
         fix: start_or_remove(node, start, remove);
@@ -852,15 +870,15 @@ fn start_or_reach(start: &str, port: u16) -> String {
     format!("{start}; if it runs, check the network, and open UDP port {port}")
 }
 
-fn start_or_remove(node: &str, start: &str, remove: Option<&str>) -> String {
+fn start_or_remove(node: &str, start: &str, remove: Option<(&str, Removal)>) -> String {
     match remove {
         // In a split pair, each node says this of the other one.
-        Some(remove) if remove.contains("--powered-off") => {
+        Some((remove, Removal::PoweredOff)) => {
             format!(
                 "on {node}: {start}; if you have checked that it is off, and it is lost for good: {remove}"
             )
         }
-        Some(remove) => format!("on {node}: {start}; if it is lost for good: {remove}"),
+        Some((remove, Removal::Plain)) => format!("on {node}: {start}; if it is lost for good: {remove}"),
         None => format!("on {node}: {start}"),
     }
 }

@@ -6,6 +6,7 @@ mod page;
 use super::{Problem, ProblemKind, Scope, catalog, recover_command};
 use crate::Level;
 use crate::cloud::Cloud;
+use crate::control::Removal;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -23,7 +24,6 @@ impl Placeholder for &str {
     fn named(field: &str, _: &mut u8) -> Self {
         match field {
             "start" => "systemctl start haclusterd",
-            "remove" => "haclusterd remove NODE",
             "restore" => "haclusterd files restore FILES",
             "auto" => "haclusterd voter auto",
             "recover" => recover_command(&[], "NODE").leak(),
@@ -59,6 +59,7 @@ macro_rules! placeholders {
 
 placeholders! {
     u16, u32, u64, u128, usize = NUMBER.into();
+    (&str, Removal) = ("haclusterd remove NODE", Removal::Plain);
     Level = Level(1);
     Cloud = Cloud::Aws;
     IpAddr = [NUMBER; 4].into();

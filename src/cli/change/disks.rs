@@ -5,6 +5,7 @@ use crate::cli::output::table::printable;
 use crate::cli::{ANSWER_TIMEOUT, ask};
 use crate::io::api::control;
 use haclusterd_proto::control::{MemberState, Mode, Request, Response, Snapshot, VoterRequest};
+use haclusterd_proto::problem::Code;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,7 @@ pub(super) fn problem_of(name: &str, own: &Snapshot, socket: &Path) -> Option<St
         _ => own.summary().problems,
     };
     let mut of_node = problems.iter().filter(|problem| problem.subject.as_deref() == Some(name));
-    of_node.find(|problem| problem.is_unwritable_state()).map(|problem| printable(&problem.text))
+    of_node.find(|problem| problem.is(Code::StateUnwritable)).map(|problem| printable(&problem.text))
 }
 
 /// Returns what `find` returns, unless that ends by itself: an operator may just have made room.

@@ -8,7 +8,7 @@
 use crate::io::api::history::{History, MIN_OUTAGE_MS, Note};
 use haclusterd_proto::control::{MemberState, Snapshot, Vip};
 use haclusterd_proto::history::Outage;
-use haclusterd_proto::problem::Problem;
+use haclusterd_proto::problem::{Code, Problem};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -130,7 +130,7 @@ impl OutageWatch {
     pub(crate) fn step(&mut self, snapshot: &Snapshot, history: &History, now: Now) -> News {
         let summary = snapshot.summary();
         let vips = if summary.is_of_removed_node() { &[] } else { &snapshot.vips[..] };
-        let no_majority = summary.problems.iter().find(|problem| problem.code == "no_majority");
+        let no_majority = summary.problems.iter().find(|problem| problem.is(Code::NoMajority));
         let mut open_notes = history.open_notes();
         let mut earlier = std::mem::take(&mut self.0);
         let mut news = News::default();

@@ -5,7 +5,7 @@ use crate::engine::Listing;
 use crate::io::checks::nginx::{self, Found, Progress, SiteFacts};
 use haclusterd_proto::Level;
 use haclusterd_proto::control::Snapshot;
-use haclusterd_proto::problem::{Problem, ProblemKind};
+use haclusterd_proto::problem::{Code, Problem, ProblemKind};
 use haclusterd_proto::sites::{self, Sites, Survey, Tls};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -151,7 +151,8 @@ pub(super) fn notes(snapshot: &Snapshot, problems: &[Problem]) -> Vec<String> {
         else {
             continue;
         };
-        if !problems.iter().any(|it| it.subject.as_ref() == Some(&member.name) && it.is_about_sites()) {
+        let about_sites = [Code::LacksSites, Code::OwnerLacksSites, Code::OldCertificate];
+        if !problems.iter().any(|it| it.subject.as_ref() == Some(&member.name) && it.is_any(&about_sites)) {
             notes.push(format!(
                 "{} lacks {}; see `haclusterd sites`",
                 member.name,

@@ -21,7 +21,7 @@ use crate::io::locked;
 use crate::io::sys::clock;
 use haclusterd_proto::control::{Member, MemberState, Snapshot};
 use haclusterd_proto::member::line;
-use haclusterd_proto::problem::{Problem, ProblemKind, Scope};
+use haclusterd_proto::problem::{Code, Problem, ProblemKind, Scope};
 use haclusterd_proto::sites::{SiteReport, Survey};
 use haclusterd_proto::{NodeId, Role};
 use serde::{Deserialize, Serialize};
@@ -313,7 +313,8 @@ impl Reports {
         snapshot.cluster.nodes_with_only_weights = self.nodes_with_only_weights(snapshot);
         let [own_ages, other_ages] = &mut *locked(&self.ages);
         own_ages.fill(&mut own);
-        let edits = own.iter().find(|it| it.is_about_edits() && !it.is_visible()).map(|it| it.text.clone());
+        let edits =
+            own.iter().find(|it| it.is(Code::FilesEdited) && !it.is_visible()).map(|it| it.text.clone());
         self.change(|report| report.edits = edits);
         own.retain(Problem::is_visible);
         let all = self.share_problems(own, snapshot);
@@ -391,7 +392,7 @@ impl Reports {
         }
 
         // Only this node's own removal may end its alerts.
-        report.warnings.retain(|problem| !problem.is_removal());
+        report.warnings.retain(|problem| !problem.is(Code::Removed));
 
         locked(&self.by_node).insert(from, report);
         self.tell_unwritable();
@@ -410,7 +411,7 @@ impl Reports {
         let reports = locked(&self.by_node);
         let mut failing = BTreeMap::new();
         for (node, report) in reports.iter() {
-            if let Some(problem) = report.warnings.iter().find(|problem| problem.is_unwritable_state()) {
+            if let Some(problem) = report.warnings.iter().find(|problem| problem.is(Code::StateUnwritable)) {
                 failing.insert(*node, problem.text.clone());
             }
         }

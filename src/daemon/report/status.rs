@@ -193,7 +193,7 @@ fn backdate(snapshot: &mut Snapshot, history: &History, now_ms: u64) {
     }
 
     for problem in snapshot.health.iter_mut().flat_map(|health| &mut health.problems) {
-        if Summary::OUTAGE_CODES.contains(&&*problem.code)
+        if problem.is_any(&Summary::OUTAGE_CODES)
             && let Some(notes) = problem.subject.as_ref().and_then(|vip| open.get(vip))
         {
             let age = notes.iter().map(|note| now_ms.saturating_sub(note.outage.unix_ms)).max();

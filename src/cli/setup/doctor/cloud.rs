@@ -12,6 +12,7 @@ use haclusterd_proto::Role;
 use haclusterd_proto::control::{
     Health, Member, MemberState, NodeCommand, Request, Response, Snapshot, Vip, VipState,
 };
+use haclusterd_proto::problem::Code;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -126,7 +127,7 @@ fn show_nodes(vip: &Vip, snapshot: &Snapshot, report: &mut Report) {
 /// Why the node could not move the VIP in its cloud.
 fn cloud_error(node: &str, vip: &str, snapshot: &Snapshot) -> Option<String> {
     let problems = snapshot.summary().problems.into_iter();
-    let of_node = problems.filter(|it| it.code == "cloud_unusable" && it.subject.as_deref() == Some(node));
+    let of_node = problems.filter(|it| it.is(Code::CloudUnusable) && it.subject.as_deref() == Some(node));
     of_node.map(|problem| problem.text).find(|text| text.split(' ').any(|word| word == vip))
 }
 

@@ -4,7 +4,7 @@ use crate::cli::change::orders;
 use crate::cli::show::status;
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{Member, MemberState, Snapshot, VipState};
-use haclusterd_proto::problem::ProblemKind;
+use haclusterd_proto::problem::{Code, ProblemKind};
 
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
     let unreachable =
@@ -19,8 +19,8 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<String> {
         .collect();
     let summary = snapshot.summary();
     for problem in &summary.problems {
-        if let ("no_carrier" | "no_majority" | "no_backup" | "too_few_voters", Some(fix)) =
-            (problem.code.as_str(), &problem.fix)
+        if problem.is_any(&[Code::NoCarrier, Code::NoMajority, Code::NoBackup, Code::TooFewVoters])
+            && let Some(fix) = &problem.fix
         {
             problems.push(format!("{}; {fix}", problem.text));
         }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::stream;
 use haclusterd_proto::control::{LoggedEvent, Snapshot};
 use haclusterd_proto::history::{Outage, OwnerChange};
+use haclusterd_proto::problem::Code;
 use haclusterd_proto::sites::{SiteRow, SiteTable};
 use haclusterd_proto::summary::Summary;
 use http_body_util::{BodyExt, StreamBody};
@@ -142,7 +143,7 @@ impl Viewer {
             owners,
             outages,
             sites: sites.as_ref().map(|overview| Sites::of(overview.table())),
-            outage_codes: &Summary::OUTAGE_CODES,
+            outage_codes: &Summary::OUTAGE_CODES.map(Code::as_str),
             unix_ms: clock::wall_ms(),
         };
         let text = serde_json::to_string(&update).unwrap_or_default();
