@@ -72,6 +72,12 @@ pub fn label(name: &str, port: u16) -> String {
     format!("{}:{port}", if name.is_empty() { "*" } else { name })
 }
 
+/// Whether the [`label`] is that of a site with a name.
+#[must_use]
+pub fn is_named(label: &str) -> bool {
+    !label.starts_with("*:")
+}
+
 /// The first of `count` sites, as a part of a sentence.
 #[must_use]
 pub fn and_more(first: &str, count: usize) -> String {

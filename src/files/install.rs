@@ -8,7 +8,7 @@ use crate::tree::{Contents, List, Tree, full};
 use crate::version::{History, Versions};
 use crate::{Result, merge, words};
 use haclusterd_proto::files::PathChanges;
-use haclusterd_proto::sites::and_more;
+use haclusterd_proto::sites::{and_more, is_named};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -142,10 +142,6 @@ fn loss_of_most(before: &Sites, after: &Sites) -> Option<String> {
     let gone: Vec<&str> = all.difference(&kept).copied().collect();
     let is_most = gone.len() >= 2 && 2 * gone.len() > all.len();
     is_most.then(|| format!("{} of its {} sites: {}", gone.len(), all.len(), and_more(gone[0], gone.len())))
-}
-
-fn is_named(label: &str) -> bool {
-    !label.starts_with("*:")
 }
 
 /// A site on two ports counts once.

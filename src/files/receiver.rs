@@ -9,6 +9,7 @@ use crate::store::Store;
 use crate::tree::{Contents, List};
 use crate::version::{History, Versions};
 use crate::{Result, merge, reader, watch, words};
+use haclusterd_proto::sites::is_named;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -198,7 +199,7 @@ impl Session {
         let is_new = Store::open(host.disk)?.versions().is_empty();
         let mut labels: BTreeSet<String> = sites.keys().cloned().collect();
         labels.retain(|label| {
-            only.as_ref().is_none_or(|it| it.contains(label)) && !(is_new && label.starts_with("*:"))
+            only.as_ref().is_none_or(|it| it.contains(label)) && (!is_new || is_named(label))
         });
         host.service.ask_sites(&labels, &self.changed);
         Ok(Reply::Done)
