@@ -101,8 +101,19 @@ pub struct CheckState {
     pub health: Health,
     /// Its effect on the priority. `None`: it makes the node ineligible.
     pub priority_change: Option<i16>,
-    /// What is wrong. Empty if all is well.
+    /// What is wrong, after the check's name and a colon. Empty if all is well.
     pub reason: String,
+}
+
+/// Why a check does not pass, as far as decisions depend on that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CheckCause {
+    /// The node lacks the check. It then only counts for the VIPs that name it.
+    Missing,
+    /// The log disk is full, read-only or hangs.
+    LogDisk,
+    /// Anything else, or the check passes.
+    Other,
 }
 
 /// A record with its author's signature. The record's bytes are kept as they were signed, because
@@ -204,23 +215,27 @@ impl MemberRecord {
     }
 }
 
+/// What a reason says about the check of this name. `None`: it is not about that check.
+#[must_use]
+pub fn after_name<'a>(check: &str, reason: &'a str) -> Option<&'a str> {
+    reason.strip_prefix(check)?.strip_prefix(": ")
+}
+
 impl CheckState {
-    /// Returns true if the node lacks the check. It then only counts for the VIPs that name it.
+    /// The only place that reads the words of a reason.
     #[must_use]
-    pub fn is_missing(&self) -> bool {
-        self.reason.starts_with(&format!("{}: {MISSING_CHECK}", self.name))
+    pub fn cause(&self) -> CheckCause {
+        match after_name(&self.name, &self.reason) {
+            Some(why) if why.starts_with(MISSING_CHECK) => CheckCause::Missing,
+            Some(why) if why.starts_with(LOG_DISK) => CheckCause::LogDisk,
+            _ => CheckCause::Other,
+        }
     }
 
     /// Returns true if it has no result, or only counts as passed. A check that has really passed gives no reason.
     #[must_use]
     pub fn is_unproven(&self) -> bool {
         self.health == Health::Unknown || (self.health == Health::Ok && !self.reason.is_empty())
-    }
-
-    /// Returns true if the reason, after the check's name, begins with [`LOG_DISK`].
-    #[must_use]
-    pub fn is_about_log_disk(&self) -> bool {
-        self.reason.starts_with(&format!("{}: {LOG_DISK}", self.name))
     }
 
     fn is_sound(&self) -> bool {

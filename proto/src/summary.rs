@@ -1,7 +1,7 @@
 //! The state of a cluster in one word, and what is broken. Commands, metrics and the status page all show this one assessment.
 
 use crate::control::{Degree, Health, Member, MemberState, Mode, Removal, Snapshot, Vip, VipState};
-use crate::member::CheckState;
+use crate::member::{CheckCause, CheckState, after_name};
 pub use crate::problem::Problem;
 use crate::problem::{Code, ProblemKind, recover_command};
 use crate::ranking::Service;
@@ -376,7 +376,7 @@ impl Snapshot {
         let about_disk: Vec<bool> = failed
             .clone()
             .filter(|(_, check)| check.name == name)
-            .map(|(_, check)| check.is_about_log_disk())
+            .map(|(_, check)| check.cause() == CheckCause::LogDisk)
             .collect();
         if about_disk.contains(&true)
             && about_disk.contains(&false)
@@ -474,8 +474,7 @@ impl Snapshot {
         }
         // The member's reason is only that of its worst check, but that in full length.
         let others = failed_checks(member).filter(|check| {
-            !self.cluster.roles.contains(&check.name)
-                && !member.reason.starts_with(&format!("{}:", check.name))
+            !self.cluster.roles.contains(&check.name) && after_name(&check.name, &member.reason).is_none()
         });
         let why = &match reasons(others) {
             Some(others) => format!("{}; {others}", member.reason),
@@ -485,7 +484,7 @@ impl Snapshot {
         let kind = match member.health {
             _ if *state != MemberState::Alive => return None,
             Health::Failed if member.failure == Some(Degree::Page) => ProblemKind::PageFails { node, why },
-            Health::Failed if nginx.is_some_and(|check| !check.is_about_log_disk()) => {
+            Health::Failed if nginx.is_some_and(|check| check.cause() != CheckCause::LogDisk) => {
                 ProblemKind::NginxFails { node, why }
             }
             Health::Failed => ProblemKind::CheckFails { node, why },

@@ -2,7 +2,7 @@
 
 use crate::cloud::CloudStatus;
 use crate::level::Level;
-use crate::member::CheckState;
+use crate::member::{CheckCause, CheckState};
 use crate::ranking::Rank;
 use crate::service::ServiceState;
 use crate::sites::MemberSites;
@@ -390,7 +390,9 @@ impl Vip {
     pub fn counts(&self, check: &CheckState, roles: &[String]) -> bool {
         match &self.checks {
             Some(names) => names.contains(&check.name),
-            None => self.role.is_none() && !roles.contains(&check.name) && !check.is_missing(),
+            None => {
+                self.role.is_none() && !roles.contains(&check.name) && check.cause() != CheckCause::Missing
+            }
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::config::{self, Config, ParsedSettings, Vip};
 use crate::io::sys::{local, netlink};
 use haclusterd_proto::Role;
 use haclusterd_proto::control::{self, Health, Member, MemberState, Snapshot};
+use haclusterd_proto::member::CheckCause;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a change is judged.
@@ -228,7 +229,11 @@ impl Change<'_> {
                 || tracks.any(|track| track.weight.is_some() || track.reverse.is_some());
             let counts = vip.placement.counts(name) && !self.next.is_role(name);
             // The reason is that of the first part that fails, and the log disk comes last.
-            if counts && !is_weighted && !check.is_about_log_disk() && self.health(member, name).is_some() {
+            if counts
+                && !is_weighted
+                && check.cause() != CheckCause::LogDisk
+                && self.health(member, name).is_some()
+            {
                 required.push(name);
             }
         }

@@ -4,6 +4,7 @@ use crate::Engine;
 use crate::time::{Instant, ms};
 use haclusterd_proto::NodeId;
 use haclusterd_proto::cluster::{GatewayAnswer, Message};
+use haclusterd_proto::member::CheckCause;
 use std::time::Duration;
 
 impl Engine {
@@ -17,7 +18,7 @@ impl Engine {
                 continue;
             }
 
-            if record.checks.iter().any(|it| it.name == check && !it.is_missing()) {
+            if record.checks.iter().any(|it| it.name == check && it.cause() != CheckCause::Missing) {
                 self.outbox.send(node, Message::GatewaySilent(check.to_owned()));
                 has_asked = true;
             }

@@ -8,7 +8,7 @@ use crate::time::Instant;
 use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Health;
 use haclusterd_proto::findings::Finding;
-use haclusterd_proto::member::{CheckState, MemberRecord};
+use haclusterd_proto::member::{CheckCause, CheckState, MemberRecord, after_name};
 
 /// Another node's checks. Until its record has arrived, it has none.
 #[derive(Clone, Copy)]
@@ -39,7 +39,9 @@ impl<'a> PeerChecks<'a> {
     /// The first check that counts, and has this result.
     pub(super) fn first(self, health: Health) -> Option<&'a CheckState> {
         let mut found = self.record()?.checks.iter().filter(|check| check.health == health);
-        found.find(|check| self.counts(&check.name) && (self.tracks.is_some() || !check.is_missing()))
+        found.find(|check| {
+            self.counts(&check.name) && (self.tracks.is_some() || check.cause() != CheckCause::Missing)
+        })
     }
 
     /// The check of this name, if that has failed.
@@ -63,8 +65,7 @@ impl<'a> PeerChecks<'a> {
         let record = self.record()?;
 
         // The record's own reason is the only one in full length.
-        let blamed =
-            record.checks.iter().find(|check| record.reason.starts_with(&format!("{}: ", check.name)));
+        let blamed = record.checks.iter().find(|check| after_name(&check.name, &record.reason).is_some());
         if blamed.is_none_or(|check| self.counts(&check.name)) {
             return Some(&record.reason);
         }

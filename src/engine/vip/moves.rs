@@ -8,7 +8,7 @@ use crate::time::{Instant, ms};
 use crate::view::{Facts, View};
 use haclusterd_proto::control::Health;
 use haclusterd_proto::history::OwnerChange;
-use haclusterd_proto::member::line;
+use haclusterd_proto::member::{after_name, line};
 use haclusterd_proto::{NodeId, Term, VipId};
 use std::time::Duration;
 
@@ -166,9 +166,8 @@ fn cause_of(why: &Handover, node: String, view: &View) -> Cause {
         | Handover::HeldDown { .. } => Cause::Outranked(why.to_string()),
         Handover::Outranked(better) => Cause::Outranked(format!("{better} ranks before {node}")),
         Handover::Ineligible(Ineligible::Reported(reason)) => {
-            // The reason of a check begins with its name.
             let mut names = view.node.config.checks.iter().map(|check| &check.name);
-            match names.find_map(|check| Some((check, reason.strip_prefix(check)?.strip_prefix(": ")?))) {
+            match names.find_map(|check| Some((check, after_name(check, reason)?))) {
                 Some((check, why)) => Cause::Check { node, check: check.clone(), why: why.to_owned() },
                 None => Cause::Unable(node, why.clone()),
             }
