@@ -343,7 +343,7 @@ impl Snapshot {
                 vip: name,
                 why: reason,
                 interface,
-                address: vip.addresses.first().and_then(|address| address.split('/').next()).unwrap_or(name),
+                address: &vip.addresses.first().map_or(name.clone(), |net| net.addr().to_string()),
                 is_alone: self.members.len() == 1,
             },
             VipState::Unreachable if vip.dead_link.is_some() => ProblemKind::OnDeadLink {

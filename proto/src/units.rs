@@ -191,6 +191,15 @@ impl fmt::Display for VipId {
     }
 }
 
+impl FromStr for VipId {
+    type Err = BadUnit;
+
+    fn from_str(text: &str) -> Result<VipId, BadUnit> {
+        let bad = |_| BadUnit { what: "a VIP's id (16 hexadecimal digits)", text: text.into() };
+        u64::from_str_radix(text, 16).map(VipId).map_err(bad)
+    }
+}
+
 impl fmt::Display for Incarnation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
@@ -224,6 +233,22 @@ impl NodeId {
     #[must_use]
     pub fn short(&self) -> String {
         self.to_string().chars().take(8).collect()
+    }
+}
+
+/// For `#[serde(with)]`: an ID as people see it. Messages between nodes have its bytes.
+pub(crate) mod as_text {
+    use super::{BadUnit, Deserialize, FromStr, fmt};
+    use serde::{Deserializer, Serializer, de};
+
+    pub(crate) fn serialize<S: Serializer>(id: &impl fmt::Display, to: S) -> Result<S::Ok, S::Error> {
+        to.collect_str(id)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: FromStr<Err = BadUnit>>(
+        from: D,
+    ) -> Result<T, D::Error> {
+        String::deserialize(from)?.parse().map_err(de::Error::custom)
     }
 }
 

@@ -56,8 +56,8 @@ pub(crate) fn three_nodes() -> Snapshot {
         members: vec![member(1, 150), member(2, 100), member(3, 100)],
         vips: vec![Vip {
             name: "web".into(),
-            id: "00c0ffee00c0ffee".into(),
-            addresses: vec!["10.0.0.100/24".into(), "fd00::100/64".into()],
+            id: "00c0ffee00c0ffee".parse().unwrap(),
+            addresses: vec!["10.0.0.100/24".parse().unwrap(), "fd00::100/64".parse().unwrap()],
             interface: "eth0".into(),
             owner: Some("lb1".into()),
             owned_here: true,
@@ -242,7 +242,7 @@ fn member(number: u8, base_priority: u8) -> Member {
     let is_self = number == 1;
     Member {
         name: format!("lb{number}"),
-        id: format!("{number:02x}").repeat(16),
+        id: haclusterd_proto::NodeId([number; 16]),
         is_self,
         address: ([10, 0, 0, 10 + number], 7946).into(),
         state: MemberState::Alive,

@@ -13,7 +13,7 @@ fn vip_on_many_interfaces_moves() {
         site.world.feed(0, Input::Macs(macs.clone()));
         site.run(2 * SECOND);
         assert!(site.world.engine(0).record().is_sound(), "other nodes accept the record");
-        let vip = haclusterd_proto::VipId(u64::from_str_radix(&site.status(0).id, 16).unwrap());
+        let vip = site.status(0).id;
         for mac in macs {
             site.world.feed(2, Input::AddressAnswered { vip, mac });
         }

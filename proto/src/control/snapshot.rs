@@ -7,7 +7,8 @@ use crate::ranking::Rank;
 use crate::service::ServiceState;
 use crate::sites::MemberSites;
 use crate::summary::Summary;
-use crate::units::{BadUnit, Role};
+use crate::units::{BadUnit, NodeId, Role, VipId, as_text};
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -136,7 +137,8 @@ pub struct Member {
     /// Name of the node in logs and commands.
     pub name: String,
     /// ID of the node: 32 hexadecimal digits.
-    pub id: String,
+    #[serde(with = "as_text")]
+    pub id: NodeId,
     /// It is the node that answers.
     pub is_self: bool,
     /// Address and UDP port at which other nodes reach it. Texts must use [`Member::known_address`].
@@ -207,6 +209,12 @@ pub struct Member {
 }
 
 impl Member {
+    /// Whether this is its name or its ID.
+    #[must_use]
+    pub fn is_called(&self, name: &str) -> bool {
+        self.name == name || name.parse() == Ok(self.id)
+    }
+
     /// Its address. `None`: the node that answers has never received it, and reports 0.0.0.0:0.
     #[must_use]
     pub fn known_address(&self) -> Option<SocketAddr> {
@@ -280,9 +288,10 @@ pub struct Vip {
     /// Name of the VIP, as configured.
     pub name: String,
     /// ID of the VIP: 16 hexadecimal digits, the same on all nodes.
-    pub id: String,
+    #[serde(with = "as_text")]
+    pub id: VipId,
     /// With prefix lengths.
-    pub addresses: Vec<String>,
+    pub addresses: Vec<IpNet>,
     /// Its interface on the node that answers. Empty on a witness.
     pub interface: String,
     /// Name of the owner. `None`: no node owns it, as far as this one knows.

@@ -28,8 +28,7 @@ fn warning(node: &str, snapshot: &Snapshot) -> Option<String> {
     }
 
     let members = snapshot.members.iter().filter(|member| member.state != MemberState::Left);
-    let (going, staying): (Vec<_>, Vec<_>) =
-        members.partition(|member| member.name == node || member.id == node);
+    let (going, staying): (Vec<_>, Vec<_>) = members.partition(|member| member.is_called(node));
     let ([going], [first, second]) = (&going[..], &staying[..]) else { return None };
 
     let managers = &snapshot.cluster.managed_from;
@@ -74,7 +73,7 @@ mod tests {
 
         group.members[3].state = MemberState::Left;
         assert!(warning("lb3", &group).unwrap().contains("without lb3, lb1 and lb2 have no failover"));
-        assert_eq!(warning(&group.members[2].id, &group), warning("lb3", &group));
+        assert_eq!(warning(&group.members[2].id.to_string(), &group), warning("lb3", &group));
     }
 
     #[test]

@@ -198,7 +198,7 @@ fn is_alive(name: &str, socket: &Path) -> bool {
     let mut alive = snapshot.members.iter().filter(|member| {
         !member.is_self && matches!(member.state, MemberState::Alive | MemberState::Suspect)
     });
-    alive.any(|member| member.name == name || member.id == name)
+    alive.any(|member| member.is_called(name))
 }
 
 /// Whether the node is one of two voters and has failed. If only its network has failed, it still owns its VIPs, and no program

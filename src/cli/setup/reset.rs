@@ -32,9 +32,7 @@ pub(in crate::cli) fn run(confirmation: &Confirmation, paths: &Paths) -> u8 {
         Err(error) => return no_daemon(&error),
     };
     let is_other_node = |snapshot: &Snapshot| match Identity::load(&paths.state_dir) {
-        Ok(identity) => {
-            snapshot.members.iter().any(|member| member.is_self && member.id != identity.node.to_string())
-        }
+        Ok(identity) => snapshot.members.iter().any(|member| member.is_self && member.id != identity.node),
         Err(_) => state::is_unused(&paths.state_dir),
     };
     if snapshot.as_ref().is_some_and(is_other_node) {

@@ -10,6 +10,7 @@ use haclusterd_proto::Role;
 use haclusterd_proto::control::{Health, Member, MemberState, Need, Request, Response, Snapshot, Vip};
 use haclusterd_proto::member::CheckState;
 use haclusterd_proto::ranking::{Preemption, Rank, Service};
+use ipnet::IpNet;
 use serde::Serialize;
 use std::path::Path;
 use std::time::Duration;
@@ -76,7 +77,7 @@ pub(in crate::cli) fn find<'a>(snapshot: &'a Snapshot, wanted: Option<&str>) -> 
         };
     };
     let matches = |vip: &&Vip| {
-        let is_address = |address: &String| address.split('/').next() == Some(wanted) || address == wanted;
+        let is_address = |net: &IpNet| net.addr().to_string() == wanted || net.to_string() == wanted;
         vip.name == wanted || vip.addresses.iter().any(is_address)
     };
     let found = snapshot.vips.iter().find(matches);

@@ -148,7 +148,7 @@ fn row(member: &Member, roles: &[String], more: &[&str]) -> Vec<Cell> {
         row.push(config(member));
     } else if !more.is_empty() {
         row.extend([
-            short(&member.id).into(),
+            member.id.short().into(),
             member.role.as_str().into(),
             if member.voter { "yes" } else { "no" }.into(),
             short(&member.incarnation).into(),

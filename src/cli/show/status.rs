@@ -304,8 +304,7 @@ fn voters(cluster: &Cluster) -> String {
 
 /// The short table of the VIPs. It has their addresses unless these are their names.
 fn owners(snapshot: &Snapshot) -> String {
-    let has_name =
-        |vip: &Vip| vip.addresses.first().and_then(|first| first.split('/').next()) != Some(&vip.name);
+    let has_name = |vip: &Vip| vip.addresses.first().is_none_or(|first| first.addr().to_string() != vip.name);
     let health = snapshot.summary();
     let has_names = snapshot.vips.iter().any(has_name);
     let is_shown = |header: &str| !matches!(header, "IF" | "LEASE") && (header != "ADDRESSES" || has_names);
@@ -358,7 +357,7 @@ fn row(vip: &Vip, health: &Summary, wide: bool, keys: &[Key]) -> Vec<Cell> {
         vip.next_owner.clone().unwrap_or_default().into(),
     ];
     if wide {
-        row.extend([vip.term.to_string().into(), (&vip.id).into()]);
+        row.extend([vip.term.to_string().into(), vip.id.to_string().into()]);
     }
     row.extend(keys.iter().map(|(_, text)| Cell::from(text(vip).unwrap_or_default())));
     row.push(failure.map_or(&vip.reason, |problem| &problem.text).into());
@@ -369,7 +368,7 @@ fn row(vip: &Vip, health: &Summary, wide: bool, keys: &[Key]) -> Vec<Cell> {
 fn addresses(vip: &Vip, all: bool) -> String {
     match vip.addresses.as_slice() {
         [first, rest @ ..] if !all && !rest.is_empty() => format!("{first} +{}", rest.len()),
-        addresses => addresses.join(","),
+        addresses => addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
     }
 }
 

@@ -101,7 +101,7 @@ async fn remove_namesake(
         }
 
         let Some((snapshot, _)) = core.ask(ToCore::Snapshot).await else { break };
-        if let Some(member) = snapshot.members.iter().find(|member| member.id == old.to_string()) {
+        if let Some(member) = snapshot.members.iter().find(|member| member.id == old) {
             if member.state == MemberState::Alive || core.ask(ToCore::OtherMayServe).await != Some(false) {
                 return Err(JoinRefusal::NameTaken { by: old });
             }

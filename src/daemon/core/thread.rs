@@ -408,8 +408,7 @@ impl Core {
             // Only a snapshot has the masters of virtual routers.
             let (snapshot, _) = self.engine.snapshot_and_problems(now);
             strays.retain(|stray| {
-                let id = stray.vip.to_string();
-                snapshot.vips.iter().any(|vip| vip.id == id && vip.owner.is_some() && !vip.owned_here)
+                snapshot.vips.iter().any(|vip| vip.id == stray.vip && vip.owner.is_some() && !vip.owned_here)
             });
         }
         self.executor.remove_strays(strays);
@@ -627,11 +626,10 @@ impl Core {
     /// The engine's snapshot, completed with what only this thread knows.
     fn snapshot(&self) -> (Snapshot, Vec<Problem>) {
         let (mut snapshot, mut problems) = self.engine.snapshot_and_problems(clock::now());
-        let configs: BTreeMap<String, _> =
-            self.config.all_vips().map(|config| (config.id.to_string(), config)).collect();
+        let configs: BTreeMap<_, _> = self.config.all_vips().map(|config| (config.id, config)).collect();
         for vip in &mut snapshot.vips {
             let Some(config) = configs.get(&vip.id) else { continue };
-            vip.addresses = config.all().map(|address| address.net.to_string()).collect();
+            vip.addresses = config.all().map(|address| address.net).collect();
             vip.interface = config.address_interface().unwrap_or_default().to_owned();
             vip.other_interfaces = config.all().filter_map(|address| address.interface.clone()).collect();
             vip.other_interfaces.dedup();

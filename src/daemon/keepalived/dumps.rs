@@ -127,8 +127,7 @@ fn instance<'c>(
         router.part_of.unwrap_or(router.vip.id)
     };
     let InstanceReport { state, priority, counts, rejected } = reports.get(&id).cloned().unwrap_or_default();
-    let age =
-        snapshot.vips.iter().rev().find(|vip| vip.id == id.to_string()).and_then(|vip| vip.owner_age_ms);
+    let age = snapshot.vips.iter().rev().find(|vip| vip.id == id).and_then(|vip| vip.owner_age_ms);
     let vip = config.vips.iter().find(|vip| Some(vip.id) == router.part_of).unwrap_or(&router.vip);
     let set = if state == Some(HookState::Owner) { " set" } else { "" };
     let own_interface = router.vip.interface.as_deref().unwrap_or_default();

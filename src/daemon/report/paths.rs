@@ -15,7 +15,7 @@ pub(in crate::daemon) fn add(node: &Handles, snapshot: &mut Snapshot, problems: 
         networks.iter().any(|(_, net)| net.addr() == a.ip() && net.contains(&b.ip()))
     };
     for member in &mut snapshot.members {
-        let Ok(id) = member.id.parse() else { continue };
+        let id = member.id;
         if member.address.ip().is_unspecified() && !member.is_self {
             member.address = node.directory.address_of(id).unwrap_or(member.address);
         }

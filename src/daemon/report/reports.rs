@@ -467,11 +467,7 @@ fn of_alive_members<'a>(
     snapshot: &'a Snapshot,
 ) -> impl Iterator<Item = (&'a Member, &'a Report)> {
     let is_alive = |member: &&Member| member.state == MemberState::Alive && member.level.is_some();
-    snapshot
-        .members
-        .iter()
-        .filter(is_alive)
-        .filter_map(|member| Some((member, reports.get(&member.id.parse().ok()?)?)))
+    snapshot.members.iter().filter(is_alive).filter_map(|member| Some((member, reports.get(&member.id)?)))
 }
 
 /// The names of the nodes with each value, separated by commas.

@@ -141,7 +141,7 @@ impl Status {
         let need = self.node.document.required_level(document);
         snapshot.cluster.level = need.level;
         for member in &mut snapshot.members {
-            let Ok(node) = member.id.parse() else { continue };
+            let node = member.id;
             member.level = if member.is_self { Some(level::own()) } else { self.node.transport.level(node) };
             member.unreadable = member.level.is_some() && self.unreadable.of(node).is_some();
         }

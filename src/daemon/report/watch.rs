@@ -65,11 +65,9 @@ pub(in crate::daemon) fn start(
                 .filter(|member| member.state != MemberState::Failed && !member.is_self)
             {
                 incarnations.insert(member.incarnation.clone());
-                if !known.contains(&member.incarnation)
-                    && let Ok(node) = member.id.parse()
-                {
-                    owners.catch_up(node);
-                    reports.send(node, true);
+                if !known.contains(&member.incarnation) {
+                    owners.catch_up(member.id);
+                    reports.send(member.id, true);
                 }
             }
             if std::mem::replace(&mut stored, owners.history().version()) != stored {

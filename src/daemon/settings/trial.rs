@@ -87,14 +87,14 @@ impl Trial {
         let change = Change { trial: self, next, settings };
         let rows = &self.snapshot.vips;
         // In reverse, so that a VIP replaces a virtual router with its addresses.
-        let by_address: BTreeMap<&str, &control::Vip> = rows
+        let by_address: BTreeMap<_, &control::Vip> = rows
             .iter()
             .rev()
-            .flat_map(|row| row.addresses.iter().filter_map(move |net| Some((net.split('/').next()?, row))))
+            .flat_map(|row| row.addresses.iter().map(move |net| (net.addr(), row)))
             .collect();
         let mut outages = Vec::new();
         for (at, vip) in next.all_vips().enumerate() {
-            let row = vip.all().find_map(|address| by_address.get(&*address.ip().to_string()).copied());
+            let row = vip.all().find_map(|address| by_address.get(&address.ip()).copied());
             let Some(row) = row.or_else(|| rows.iter().find(|row| row.name == vip.name)) else { continue };
             if row.owner.is_none() && self.caution != Caution::AtStart {
                 continue;

@@ -50,7 +50,7 @@ impl<'a> MemberList<'a> {
             }
         }
 
-        rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        rows.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
         rows
     }
 
@@ -68,7 +68,7 @@ impl<'a> MemberList<'a> {
 
         Member {
             name: record.name.clone(),
-            id: node.to_string(),
+            id: node,
             is_self: peer.is_me(),
             address: record.addr,
             state,

@@ -62,7 +62,7 @@ impl Vip {
         };
         control::Vip {
             name: self.config.name.clone(),
-            id: self.id().to_string(),
+            id: self.id(),
             addresses: Vec::new(),
             interface: String::new(),
             owner: owner.map(|node| view.name_of(node)),

@@ -195,7 +195,7 @@ impl VirtualRouters {
         let owner = if router.leads() { Some(view.name_of(view.me())) } else { other };
         Vip {
             name: router.config.name.clone(),
-            id: router.id().to_string(),
+            id: router.id(),
             addresses: Vec::new(),
             interface: String::new(),
             state: match owner {

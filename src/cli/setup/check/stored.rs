@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Waits until the state directory has the settings that its daemon uses. Returns a warning if that takes too long.
 pub(super) fn wait_for_settings(snapshot: &Snapshot, dir: &Path) -> Option<String> {
     let version = snapshot.cluster.settings_version;
-    let node = Identity::load(dir).ok()?.node.to_string();
+    let node = Identity::load(dir).ok()?.node;
     let is_own = snapshot.members.iter().any(|member| member.is_self && member.id == node);
     if version == 0 || !is_own {
         return None;

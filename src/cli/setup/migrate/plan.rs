@@ -165,8 +165,8 @@ fn check_scripts(mut read: Read) -> Result<(), String> {
 
 /// Fails if the daemon has other VIPs.
 fn check_vips(config: &Config, snapshot: &Snapshot) -> Result<(), String> {
-    let present: BTreeSet<String> = snapshot.vips.iter().map(|vip| vip.id.clone()).collect();
-    if present == config.all_vips().map(|vip| vip.id.to_string()).collect() {
+    let present: BTreeSet<_> = snapshot.vips.iter().map(|vip| vip.id).collect();
+    if present == config.all_vips().map(|vip| vip.id).collect() {
         return Ok(());
     }
 

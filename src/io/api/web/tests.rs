@@ -14,7 +14,7 @@ const LOCAL_CLIENT: Client = Client { source: IpAddr::V4(Ipv4Addr::LOCALHOST), i
 fn snapshot() -> Snapshot {
     let member = |name: &str, state: &str| {
         json!({
-            "name": name, "id": name, "is_self": name == "lb1", "address": "10.0.0.11:7946", "state": state, "role": "member",
+            "name": name, "id": name[2..].repeat(32), "is_self": name == "lb1", "address": "10.0.0.11:7946", "state": state, "role": "member",
             "voter": true, "standby": false, "health": "ok", "reason": "", "base_priority": 100,
             "priority": 100, "hold_down_ms": null, "unchanged_ms": 5000, "checks": [], "vips": [], "last_advert_ms": 0, "rtt_us": null,
             "version": "0.1.0", "incarnation": "", "settings_version": 0, "config_differs": false
