@@ -1,6 +1,6 @@
-//! Benchmarks of the code that runs for each packet: `cargo bench -p haclusterd-benches --bench hot`.
+//! Benchmarks of the code that runs for each packet or each VIP: `cargo bench -p haclusterd-benches --bench hot`.
 
-use criterion::{Criterion, criterion_group, criterion_main};
+use criterion::{BatchSize, Criterion, criterion_group, criterion_main};
 use haclusterd_benches::Cluster;
 use haclusterd_proto::cluster::Message;
 use haclusterd_proto::codec;
@@ -58,5 +58,21 @@ fn engine(bench: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, codec, vrrp, engine);
+/// What `status` and a failover cost the engines of a large site.
+fn many_vips(bench: &mut Criterion) {
+    let cluster = Cluster::at_rest(3, 1000);
+    let mut moved = cluster.clone();
+    moved.fail_over();
+    let vips = moved.engines[0].snapshot(moved.now).vips;
+    assert!(vips.iter().all(|vip| vip.owner.is_some() && !vip.owned_here), "the failover has not ended");
+
+    bench.bench_function("engine: a snapshot of 1000 VIPs", |bencher| {
+        bencher.iter(|| cluster.engines[0].snapshot(cluster.now));
+    });
+    bench.bench_function("engine: a failover of 1000 VIPs", |bencher| {
+        bencher.iter_batched_ref(|| cluster.clone(), Cluster::fail_over, BatchSize::LargeInput);
+    });
+}
+
+criterion_group!(benches, codec, vrrp, engine, many_vips);
 criterion_main!(benches);

@@ -15,7 +15,7 @@ const TIMERS: Timers = Timers { advert: Duration::from_millis(50), lease: Durati
 const VOTERS: usize = 3;
 
 /// The engines of all nodes, and the time.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Cluster {
     pub engines: Vec<Engine>,
     pub now: Instant,
@@ -70,6 +70,13 @@ impl Cluster {
             self.feed(at, Input::Deadline);
         }
         self.now = end;
+    }
+
+    /// Lets the first node's check fail, and runs until other nodes own all VIPs.
+    pub fn fail_over(&mut self) {
+        let outcome = Outcome::Certain("it has exited".into());
+        self.feed(0, Input::Check { name: "nginx".into(), part: String::new(), outcome });
+        self.run(TIMERS.lease);
     }
 
     /// The engine with the next deadline, and that deadline.
