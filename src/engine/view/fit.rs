@@ -26,11 +26,11 @@ pub(crate) struct Fit {
     // By its own account.
     /// How badly its checks fail, or that all its ports are closed. With `strict_health = false`, a check with a weight is no failure here.
     pub own_failure: Option<Degree>,
-    /// Its checks leave it no priority, as a failed one without a weight does.
+    /// A check without a weight fails, or the like. It is still a candidate, with its configured priority, in case no node is better.
     pub is_last_resort: bool,
     /// Its checks or links have failed repeatedly.
     pub is_held_down: bool,
-    /// Only its advert says that it fails. So the failure counts as the worst one.
+    /// Only its advert says that it fails, because its findings are missing. So the failure counts as the worst one.
     pub is_undetailed: bool,
     /// The worst degree in which one of the VIP's checks fails, whatever its weight and `strict_health` say.
     pub worst_check: Option<Degree>,
@@ -51,7 +51,7 @@ pub(crate) struct Fit {
     pub files: Freshness,
 }
 
-/// G1: how badly a node fails. Less is better. *Weighted*: the node still has a priority.
+/// G1: how badly a node fails, among those of one [group](Fit::group). Less is better. *Weighted*: the node is no last resort.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Severity {
     Sound,
@@ -59,7 +59,7 @@ pub(crate) enum Severity {
     WeightedDown,
     /// Only a page fails.
     Page,
-    /// The service is down.
+    /// A check is down, whether or not the service answers anyway.
     Down,
 }
 
@@ -189,7 +189,7 @@ impl Fit {
         let of_blockage = match self.blockage {
             None => Severity::Sound,
             Some(Blockage::Link) => Severity::WeightedPage,
-            // A blocked node ranks before one whose service is down, because a port test can be wrong.
+            // Not `Down`, because a port test can be wrong.
             Some(_) => Severity::Page,
         };
         self.own_severity().max(of_blockage)

@@ -142,7 +142,7 @@ impl<'a> Switchover<'a> {
         false
     }
 
-    /// When `target` gets the VIP, if it has been better since then. There is no delay if this node cannot serve the VIP or
+    /// When `target` gets the VIP, if it has been better since then. There is no delay if this node fails in any way, or
     /// an operator moved the VIP. Otherwise, the longest wait counts. `None`: the end of one is not known yet.
     pub(crate) fn due_at(&self, target: NodeId, since: Instant) -> Option<Instant> {
         let own = self.ranking.own().fit;
@@ -235,7 +235,7 @@ impl<'a> Switchover<'a> {
         Some(wait)
     }
 
-    /// Whether something is wrong with this node, also if that only lowers its priority.
+    /// Whether a check, a link or the cloud fails on this node, also if that only lowers its priority. A lack is no problem.
     fn has_problem(&self) -> bool {
         let checks = self.fitness.checks;
         checks.has_failed()
