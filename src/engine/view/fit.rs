@@ -102,7 +102,7 @@ impl Fit {
     }
 
     fn of_peer(peer: PeerFacts, vip: VipId, tracks: Option<&[Track]>) -> Fit {
-        let checks = PeerChecks::new(peer.node(), tracks, peer.view);
+        let checks = PeerChecks::new(peer, tracks);
 
         let mut fit;
         if let Some((findings, _)) = peer.findings() {
@@ -268,8 +268,9 @@ impl View<'_> {
             return self.node.health.checks.has_excused_outage(tracks);
         }
 
-        let Some((findings, _)) = self.of(node).findings() else { return false };
-        let checks = PeerChecks::new(node, tracks, self);
+        let peer = self.of(node);
+        let Some((findings, _)) = peer.findings() else { return false };
+        let checks = PeerChecks::new(peer, tracks);
         findings.checks.iter().any(|finding| checks.is_excused_outage(finding))
     }
 }

@@ -1,44 +1,37 @@
 //! What another node's record says about the checks that count for one VIP or virtual router.
 
-use super::View;
-use crate::election::peers::Peer;
+use super::PeerFacts;
 use crate::interface::checks::Track;
 use crate::node::history;
 use crate::time::Instant;
-use haclusterd_proto::NodeId;
 use haclusterd_proto::control::Health;
 use haclusterd_proto::findings::Finding;
-use haclusterd_proto::member::{CheckCause, CheckState, MemberRecord, after_name};
+use haclusterd_proto::member::{CheckCause, CheckState, after_name};
 
 /// Another node's checks. Until its record has arrived, it has none.
 #[derive(Clone, Copy)]
 pub(crate) struct PeerChecks<'a> {
-    peer: Option<&'a Peer>,
+    node: PeerFacts<'a>,
     /// The checks that the VIP names. `None`: all except roles count.
     tracks: Option<&'a [Track]>,
-    view: &'a View<'a>,
 }
 
 impl<'a> PeerChecks<'a> {
-    pub(crate) fn new(node: NodeId, tracks: Option<&'a [Track]>, view: &'a View<'a>) -> PeerChecks<'a> {
-        PeerChecks { peer: view.election.peers.get(node), tracks, view }
-    }
-
-    fn record(self) -> Option<&'a MemberRecord> {
-        self.peer?.record()
+    pub(crate) fn new(node: PeerFacts<'a>, tracks: Option<&'a [Track]>) -> PeerChecks<'a> {
+        PeerChecks { node, tracks }
     }
 
     /// Whether a failure of the check with this name counts against the VIP.
     pub(super) fn counts(self, check: &str) -> bool {
         match self.tracks {
             Some(tracks) => tracks.iter().any(|track| track.check == check && track.reverse != Some(true)),
-            None => !self.view.node.health.is_role(check),
+            None => !self.node.view.node.health.is_role(check),
         }
     }
 
     /// The first check that counts, and has this result.
     pub(super) fn first(self, health: Health) -> Option<&'a CheckState> {
-        let mut found = self.record()?.checks.iter().filter(|check| check.health == health);
+        let mut found = self.node.record()?.checks.iter().filter(|check| check.health == health);
         found.find(|check| {
             self.counts(&check.name) && (self.tracks.is_some() || check.cause() != CheckCause::Missing)
         })
@@ -46,7 +39,7 @@ impl<'a> PeerChecks<'a> {
 
     /// The check of this name, if that has failed.
     pub(crate) fn failed(self, name: &str) -> Option<&'a CheckState> {
-        self.record()?.checks.iter().find(|check| check.name == name && check.health == Health::Failed)
+        self.node.record()?.checks.iter().find(|check| check.name == name && check.health == Health::Failed)
     }
 
     /// When a failed check has last recovered. While the record still has the failure, that is `otherwise`, because adverts can be
@@ -56,13 +49,13 @@ impl<'a> PeerChecks<'a> {
             return Some(otherwise);
         }
 
-        let counted = self.peer?.recoveries().iter().filter(|(check, _)| self.counts(check));
+        let counted = self.node.peer?.recoveries().iter().filter(|(check, _)| self.counts(check));
         counted.map(|(_, at)| *at).max()
     }
 
     /// What the node reports against the VIP. `None`: nothing, or only a check that does not count for it.
     pub(crate) fn problem(self) -> Option<&'a str> {
-        let record = self.record()?;
+        let record = self.node.record()?;
 
         // The record's own reason is the only one in full length.
         let blamed = record.checks.iter().find(|check| after_name(&check.name, &record.reason).is_some());

@@ -70,7 +70,7 @@ impl<'a> Fitness<'a> {
 
     /// Another node's checks that count for the VIP.
     pub(crate) fn checks_of(&self, node: NodeId) -> PeerChecks<'a> {
-        PeerChecks::new(node, self.config.tracks(), self.view)
+        PeerChecks::new(self.view.of(node), self.config.tracks())
     }
 
     /// Whether this node serves the VIP well, as far as it knows.
