@@ -50,7 +50,7 @@ pub(crate) struct Sites {
     own: Arc<SiteReport>,
     /// An [`Action::PublishSites`](crate::Action::PublishSites) has had `own` as it is now.
     is_published: bool,
-    /// A report has changed since the hosts were last compared.
+    /// A host's report has changed since the hosts were last compared.
     has_news: bool,
     /// The daemon has begun to report this host's sites.
     is_listed: bool,
@@ -93,7 +93,7 @@ impl Sites {
     /// Handles [`Input::Sites`](crate::Input::Sites).
     pub(crate) fn receive(&mut self, from: NodeId, report: Arc<SiteReport>) {
         self.of_others.insert(from, report);
-        self.has_news = true;
+        self.has_news |= self.overview.hosts().iter().any(|host| host.node == from);
     }
 
     /// Handles [`Input::Listed`](crate::Input::Listed).
@@ -149,14 +149,13 @@ impl Sites {
         let mut own = SiteReport::clone(&self.own);
         change(&mut own);
         if own != *self.own {
-            *self.own_mut() = own;
+            self.own = Arc::new(own);
+            self.note_own_change();
         }
     }
 
-    /// For a change that is certain.
-    fn own_mut(&mut self) -> &mut SiteReport {
+    fn note_own_change(&mut self) {
         self.is_published = false;
         self.has_news = true;
-        Arc::make_mut(&mut self.own)
     }
 }

@@ -123,7 +123,8 @@ impl Sites {
             before.and_then(|node| self.of_others.get(&node)).into_iter().flat_map(|it| &it.inherited);
         from.extend(earlier.filter(|it| it.vips.contains(&vip)).flat_map(|it| &it.from));
 
-        let inherited = &mut self.own_mut().inherited;
+        self.note_own_change();
+        let inherited = &mut Arc::make_mut(&mut self.own).inherited;
         for entry in inherited.iter_mut() {
             entry.vips.remove(&vip);
         }
@@ -171,10 +172,10 @@ impl Sites {
             by_vip.extend(comparison.clone().map(|comparison| (vip.id, comparison)));
         }
 
-        let mut changed = Vec::new();
-        for vip in by_vip.keys().chain(self.by_vip.keys()) {
-            let (new, old) = (by_vip.get(vip), self.by_vip.get(vip));
-            if are_hosts_new || new.map(|it| &it.scope) != old.map(|it| &it.scope) {
+        let mut changed: Vec<VipId> =
+            self.by_vip.keys().copied().filter(|vip| !by_vip.contains_key(vip)).collect();
+        for (vip, new) in &by_vip {
+            if are_hosts_new || self.by_vip.get(vip).is_none_or(|old| old.scope != new.scope) {
                 changed.push(*vip);
             }
         }
