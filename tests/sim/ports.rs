@@ -220,6 +220,21 @@ fn owner_without_a_port_is_down_but_stays_while_no_candidate_has_one() {
     }
 }
 
+/// T3: the service may have moved to another port, and a node in standby would not take the VIP.
+#[test]
+fn open_port_of_a_node_in_standby_makes_no_owner_release_the_vip() {
+    let mut site = site(one_vip(1, 2), &[80], |at, config| {
+        by_number(at, config);
+        config.release_if_all_failed = true;
+    });
+    site.command(1, &STANDBY).unwrap();
+    site.run(5 * SECOND);
+
+    site.world.listen(0, &[]);
+    site.run(10 * SECOND);
+    assert_eq!(site.world.holders(site.world.vips()[0]), [0]);
+}
+
 /// T1
 #[test]
 fn sole_member_keeps_its_ports_and_is_down_without_them() {

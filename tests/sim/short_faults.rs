@@ -1,10 +1,11 @@
 //! Faults that end by themselves must cost no connection.
 
-use super::clusters::{one_vip, running, watch};
+use super::clusters::{isolate, one_vip, running, watch};
+use super::verdicts::status;
 use super::*;
 use haclusterd_engine::Input;
 use haclusterd_proto::cluster::Message;
-use haclusterd_proto::control::VipState;
+use haclusterd_proto::control::{MemberState, VipState};
 use haclusterd_sim::world::mac;
 
 fn without_reset_delay(mut world: World) -> World {
@@ -261,6 +262,26 @@ fn answer_after_a_silence_does_not_revive_old_bids() {
     world.set_link(0, true);
     assert_eq!(watch(&mut world, 2 * SECOND).two, 0);
     assert_eq!(world.holders(world.vips()[0]), [1]);
+}
+
+/// P9: n0 has been the best node, but has failed during its silence.
+#[test]
+fn answer_after_a_silence_gets_no_vip_from_a_majority() {
+    let mut world = running(one_vip(1, 3), 3);
+    isolate(&mut world, 0);
+    world.run_until(world.now + 2 * SECOND);
+    world.set_health(0, false);
+    world.run_until(world.now + SECOND);
+
+    // Of n0's messages, only its answers pass.
+    world.loses = |message| match message {
+        Message::Advert(advert) => advert.unhealthy,
+        _ => matches!(message, Message::Findings(_) | Message::Readiness(_)),
+    };
+    world.cut.clear();
+    let seen = watch(&mut world, 20 * SECOND);
+    assert_eq!((seen.gap, seen.moves), (0, 0), "{}", world.log.join("\n"));
+    assert_eq!(status(&world, 1).members[0].state, MemberState::Failed);
 }
 
 #[test]

@@ -143,6 +143,26 @@ fn owner_keeps_its_vip_while_a_voter_is_added() {
     assert!(world.votes(3));
 }
 
+/// S8
+#[test]
+fn owner_tells_nobody_of_new_voters_before_its_kernel_has_the_shorter_lease() {
+    use haclusterd_engine::{Action, Input};
+    use haclusterd_proto::cluster::{Message, VoterSet};
+
+    let world = running(one_vip(4, 4), 4);
+    let present = world.hosts[0].voter_set().unwrap();
+    let voters = (0..4).map(|at| world.id(at)).collect();
+    let next = VoterSet { version: present.version + 1, voters, ..present.clone() };
+
+    let (mut owner, now) = (world.engine(0).clone(), world.local(0));
+    let mut advertises = |input| {
+        let actions = owner.handle(input, now);
+        actions.iter().any(|action| matches!(action, Action::Send { message: Message::Advert(_), .. }))
+    };
+    assert!(!advertises(Input::Voters(next)));
+    assert!(advertises(Input::Installed(vec![(world.vips()[0], Ok(()))])));
+}
+
 /// The owner loses its vote, and is cut off before it learns that. Its lease goes on.
 #[test]
 fn two_voters_wait_for_the_lease_of_a_former_voter() {

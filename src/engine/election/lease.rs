@@ -630,6 +630,20 @@ mod tests {
         assert_eq!(granted(500).opening_term(VIP, at(1)), Some(Term(1)));
     }
 
+    /// I2
+    #[test]
+    fn grants_in_different_terms_open_no_term() {
+        let mut lease = granted(500);
+        let seq = lease.send(at(50));
+        let verdicts = [Verdict { vip: VIP, term: Term(2), grant: Grant::Granted }].into();
+        let later = Answer { verdicts, ..answer(&lease, seq, 500, Grant::Granted) };
+
+        lease.answer(node(1), &later, None, &TIMERS, at(51));
+        assert_eq!(lease.opening_term(VIP, at(51)), None);
+        lease.answer(node(2), &later, None, &TIMERS, at(51));
+        assert_eq!(lease.opening_term(VIP, at(51)), Some(Term(2)));
+    }
+
     #[test]
     fn round_trip_excludes_the_time_for_which_the_voter_kept_the_answer() {
         let mut lease = granted(500);

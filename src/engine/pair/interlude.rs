@@ -56,3 +56,22 @@ impl Interlude {
         self.pending.map(|(_, end)| end)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_term_that_the_other_voter_has_begun_in_its_silence_shows_a_takeover() {
+        let after_silence = |incarnation, term, own| {
+            let mut interlude = Interlude::default();
+            interlude.note_silence((Incarnation(1), 7), Term(5));
+            interlude.shows_takeover((Incarnation(incarnation), 20), Term(term), Term(own))
+        };
+
+        assert!(after_silence(1, 6, 5));
+        assert!(!after_silence(1, 5, 5), "the same term");
+        assert!(!after_silence(2, 6, 5), "a restart");
+        assert!(!after_silence(1, 6, 6), "this node's own term");
+    }
+}

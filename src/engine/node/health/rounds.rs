@@ -119,3 +119,20 @@ impl Rounds {
         self.last_answer
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Otherwise, the router's return would fail the check on the node that gets its first answer.
+    #[test]
+    fn excuse_lasts_while_the_check_still_needs_answers_to_be_up() {
+        let at = |seconds| Instant::default() + Duration::from_secs(seconds);
+        let mut rounds = Rounds::default();
+        rounds.on_answer(Answer { asked: at(1), arrived: at(1) }, true);
+        rounds.on_silence(at(2), Company { has_other_check: true, is_resuming: false }, at(3));
+
+        rounds.on_answer(Answer { asked: at(4), arrived: at(4) }, false);
+        assert!(rounds.has_excuse());
+    }
+}

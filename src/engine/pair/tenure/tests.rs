@@ -250,3 +250,50 @@ fn exactly_one_owner_remains_once_the_nodes_are_in_contact() {
         assert_one_owner_remains(priorities, preempt);
     }
 }
+
+/// The first node has booted without adverts, and has taken the VIP that the second one owns. Neither preempts.
+fn blind_beside_an_owner() -> Pair {
+    let mut pair = Pair { site: Site { priorities: [150, 100], preempt: false }, nodes: Default::default() };
+    for (event, at) in
+        [(Event::Advertises, 0), (Event::Receives, 1), (Event::TakesOver, 1), (Event::TakesOver, 0)]
+    {
+        pair.apply(event, at);
+    }
+    assert_eq!(pair.owners(), 2);
+    pair
+}
+
+#[test]
+fn blind_owner_gives_way_despite_its_priority() {
+    let mut pair = blind_beside_an_owner();
+    for event in [Event::Advertises, Event::Receives] {
+        (0..2).for_each(|at| pair.apply(event, at));
+    }
+    assert_eq!(pair.nodes.map(|node| node.holds.is_some()), [false, true]);
+}
+
+/// A blind owner only probes every 2 s. If the other one gave way before that, both would.
+#[test]
+fn outranked_owner_waits_until_a_blind_one_has_noticed_it() {
+    let pair = blind_beside_an_owner();
+    let contest = Contest {
+        own: Claim::of(&pair.advert_of(1).bid()).unwrap(),
+        other: None,
+        is_outranked: &|_| true,
+        preempt: false,
+        is_unhealthy: false,
+        has_lower_id: false,
+    };
+
+    let yields_after = |seconds| {
+        let mut tenure = pair.nodes[1].tenure.clone();
+        for second in 0..=seconds {
+            let now = NOW + Duration::from_secs(second);
+            tenure.answered(true, now);
+            let evidence = pair.nodes[1].evidence(Segment::InContact).unwrap();
+            tenure.step(&Evidence { is_alive: false, is_suspect: true, ..evidence }, now);
+        }
+        tenure.reason_to_yield(&contest, String::new()).is_some()
+    };
+    assert_eq!([3, 5].map(yields_after), [false, true]);
+}

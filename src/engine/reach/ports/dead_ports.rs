@@ -122,3 +122,24 @@ impl DeadPorts {
         Some((net.addr(), &silence.connected))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// When a switch returns, the other node may have had its answer just after this one's last question.
+    #[test]
+    fn report_only_counts_once_a_later_test_has_failed_too() {
+        let at = |ms| Instant::default() + Duration::from_millis(ms);
+        let (net, other): (IpNet, _) = ("10.0.0.1/24".parse().unwrap(), NodeId([2; 16]));
+        let mut ports = DeadPorts::default();
+        ports.note_answer(net);
+        ports.begin_tests(&[net], &[net.addr()], at(0));
+        ports.note_silence(net.addr(), at(3000));
+
+        ports.note_report(other, net.addr(), at(3900));
+        assert!(!ports.note_silence(net.addr(), at(4000)));
+        assert!(ports.note_silence(net.addr(), at(5000)));
+        assert_eq!(ports.near(&[net.addr()]), Some((net.addr(), &[other][..])));
+    }
+}
