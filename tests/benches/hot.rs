@@ -74,5 +74,6 @@ fn many_vips(bench: &mut Criterion) {
     });
 }
 
-criterion_group!(benches, codec, vrrp, engine, many_vips);
-criterion_main!(benches);
+criterion_group!(benches, codec, vrrp, engine);
+criterion_group!(name = slow; config = Criterion::default().sample_size(10); targets = many_vips);
+criterion_main!(benches, slow);
