@@ -87,7 +87,8 @@ model: ## Check the ownership protocol with a model
 
 # Breaks one rule of the ownership protocol after the other. RULE: only rules whose name matches.
 mutants: ## Check that the tests notice each broken rule of the protocol
-	tests/mutants/run.sh '$(RULE)'
+	bash -c '. tests/need.sh python3:python3 cc:gcc'
+	tests/mutants/run.py '$(RULE)'
 
 # tests/named.sh has the commands of these four.
 lab: ## Test the whole program on several hosts; NAME: random faults, other kernels and more (root)

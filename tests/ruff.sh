@@ -4,7 +4,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 shipped=(deploy/cloud/aws/host/heal.py)
-files=(tests/cloud/{models,samples,test_models}.py tests/cloud/vendors/*.py tests/prometheus.py tests/aws/*.py tests/guest/pause.py "${shipped[@]}")
+files=(tests/cloud/{models,samples,test_models}.py tests/cloud/vendors/*.py tests/prometheus.py tests/aws/*.py tests/guest/pause.py tests/mutants/run.py "${shipped[@]}")
 version=0.17.8
 mypy_version=2.5.0
 venv=target/ruff-$version-mypy-$mypy_version

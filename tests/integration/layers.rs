@@ -330,7 +330,7 @@ fn some_crates_are_used_in_one_place_only() {
     }
 }
 
-/// Otherwise, `make mutants` could not break this rule of the protocol, and would only notice after an hour.
+/// Otherwise, `make mutants` could not break this rule of the protocol, and would only notice in its next run.
 #[test]
 fn each_mutant_fits_the_engine() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
