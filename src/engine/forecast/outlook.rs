@@ -192,11 +192,14 @@ impl<'a> Outlook<'a> {
     }
 
     fn gets_lease(&self, node: NodeId) -> bool {
-        let reached = self
-            .voters
-            .iter()
-            .filter(|voter| !self.view.of(node).misses(**voter) && !self.view.of(**voter).misses(node));
-        self.remains(node) && (self.loss == Loss::Yield || reached.count() >= self.needed())
+        if !self.remains(node) {
+            return false;
+        }
+
+        let (facts, needed) = (self.view.of(node), self.needed());
+        let reached =
+            self.voters.iter().filter(|voter| !facts.misses(**voter) && !self.view.of(**voter).misses(node));
+        self.loss == Loss::Yield || reached.take(needed).count() == needed
     }
 
     fn waits_for_gateway(&self, node: NodeId) -> bool {
