@@ -74,6 +74,5 @@ fn many_vips(bench: &mut Criterion) {
     });
 }
 
-criterion_group!(benches, codec, vrrp, engine);
-criterion_group!(name = slow; config = Criterion::default().sample_size(10); targets = many_vips);
-criterion_main!(benches, slow);
+criterion_group!(benches, codec, vrrp, engine, many_vips);
+criterion_main!(benches);

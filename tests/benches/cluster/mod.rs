@@ -90,7 +90,7 @@ impl Cluster {
         let mut todo = VecDeque::from([(at, input)]);
         while let Some((at, input)) = todo.pop_front() {
             let actions = self.engines[at].handle(input, self.now);
-            todo.extend(actions.into_iter().filter_map(|action| follow(at, action)));
+            todo.extend(follow(at, actions));
         }
     }
 
@@ -127,13 +127,25 @@ fn advert(action: Action) -> Option<(usize, Message)> {
     }
 }
 
-fn follow(at: usize, action: Action) -> Option<(usize, Input)> {
-    match action {
-        Action::Send { to, message } => {
-            Some((usize::from(to.0[0]) - 1, Input::Message { from: node(at), message }))
+/// The inputs that follow from a node's actions. As in the daemon, the kernel answers for many VIPs at once.
+fn follow(at: usize, actions: Vec<Action>) -> Vec<(usize, Input)> {
+    let (mut inputs, mut installed, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+    for action in actions {
+        match action {
+            Action::Send { to, message } => {
+                inputs.push((usize::from(to.0[0]) - 1, Cluster::input(at, message)))
+            }
+            Action::Install { vip, .. } => installed.push((vip, Ok(()))),
+            Action::Remove(vip) => removed.push((vip, Ok(()))),
+            _ => {}
         }
-        Action::Install { vip, .. } => Some((at, Input::Installed(vec![(vip, Ok(()))]))),
-        Action::Remove(vip) => Some((at, Input::Removed(vec![(vip, Ok(()))]))),
-        _ => None,
     }
+
+    if !removed.is_empty() {
+        inputs.push((at, Input::Removed(removed)));
+    }
+    if !installed.is_empty() {
+        inputs.push((at, Input::Installed(installed)));
+    }
+    inputs
 }
