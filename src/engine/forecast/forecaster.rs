@@ -67,7 +67,7 @@ impl<'a> Forecaster<'a> {
             match served {
                 Served::Vip(vip) => {
                     row.unfit_nodes = self.unfit_nodes(vip, owner, &nodes, &present);
-                    row.owner_answers = vip.fitness(view).fit(owner).answers_anyway;
+                    row.owner_answers = vip.ranking(view).owner().is_some_and(|it| it.fit.answers_anyway);
                 }
                 Served::Router(router) if present.server(served) == Server::Nobody => {
                     row.owner_failure = Some(Degree::Down);
