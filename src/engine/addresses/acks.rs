@@ -213,10 +213,13 @@ impl Acks {
         vip_pings.pings.retain(|ping| !is_of_host(&ping.peer));
     }
 
-    /// Notes that the neighbor `peer` has answered the VIP's address `from`.
+    /// Notes that the neighbor `peer` has answered the VIP's address `from`. That only counts if it was asked since
+    /// [`Acks::begin`], because another host may have announced the VIP after an earlier question.
     pub fn answered(&mut self, vip: VipId, from: IpAddr, peer: IpAddr) {
         let Some(vip_pings) = self.vips.get_mut(&vip) else { return };
-        let open = |ping: &&mut VerifyPing| !ping.acked && (ping.from, ping.peer.addr) == (from, peer);
+        let open = |ping: &&mut VerifyPing| {
+            ping.sent > 0 && !ping.acked && (ping.from, ping.peer.addr) == (from, peer)
+        };
         if let Some(ping) = vip_pings.pings.iter_mut().find(open) {
             ping.acked = true;
             self.counts.acked += 1;

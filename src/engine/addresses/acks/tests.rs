@@ -77,6 +77,24 @@ fn same_result_is_not_reported_after_another_announcement() {
     }
 }
 
+/// Another host may have announced the VIP since that question.
+#[test]
+fn answer_to_a_question_from_before_another_announcement_does_not_count() {
+    let mut acks = begun(&[peer(7)]);
+    asked(&mut acks);
+
+    begin(&mut acks, vip(1), &[peer(7)]);
+    for _ in 0..DISCOVERY_ROUNDS {
+        assert_eq!(acks.ask_within(&[vip(1)], |_| 0), []);
+        acks.answered(vip(1), FROM, ip(7));
+        assert_eq!(acks.news(vip(1), false), None);
+    }
+
+    assert_eq!(asked(&mut acks), [ip(7)]);
+    acks.answered(vip(1), FROM, ip(7));
+    assert_eq!(acks.news(vip(1), false), Some(AckSummary { asked: 1, acked: 1, silent: Vec::new() }));
+}
+
 #[test]
 fn neighbor_must_answer_all_addresses_of_a_vip() {
     let mut acks = begun(&[peer(7)]);
