@@ -184,7 +184,7 @@ impl Executor {
         }
         batch.removals.extend(finisher.end(batch.ended));
         for vip in batch.removals.iter().chain(batch.finishes.iter().map(|(vip, _)| vip)) {
-            announcer.verifier.forget(*vip);
+            announcer.verifier.acks.forget(*vip);
         }
         if !batch.removals.is_empty() {
             inputs.extend(finisher.remove(&batch.removals, installer, interfaces).await);
@@ -543,7 +543,7 @@ impl Executor {
                     self.repeats.add(vip, interfaces);
                 }
             }
-            Action::Verify { vip, what } => announcer.verifier.request(vip, what),
+            Action::Verify { vip, what } => announcer.verifier.acks.request(vip, what),
             Action::Probe(vip) => {
                 if let Some((vip, _)) = interfaces.vip_and_link(vip) {
                     announcer.probe(vip, interfaces);

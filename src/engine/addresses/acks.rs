@@ -5,6 +5,7 @@
 //! [`Acks::ask`] is one round for the neighbors that have not answered; `addresses` decides when. A round has a limited size, so
 //! that it floods no network. Gateways come first and are asked until they answer, because many clients are behind them.
 
+use super::Verify;
 use haclusterd_proto::{MacAddr, VipId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -101,11 +102,26 @@ struct VipPings {
 #[derive(Debug, Default)]
 pub struct Acks {
     vips: BTreeMap<VipId, VipPings>,
+    /// What the next round must do.
+    requests: BTreeMap<VipId, Verify>,
     /// Totals since the daemon started.
     pub counts: Counts,
 }
 
 impl Acks {
+    /// Records what the next round must do for a VIP. On a busy host, several requests can come before it, and a
+    /// repetition must not replace a beginning or an end.
+    pub fn request(&mut self, vip: VipId, what: Verify) {
+        if what != Verify::Again || !self.requests.contains_key(&vip) {
+            self.requests.insert(vip, what);
+        }
+    }
+
+    /// Returns the requests for the round that begins now.
+    pub fn take_requests(&mut self) -> BTreeMap<VipId, Verify> {
+        std::mem::take(&mut self.requests)
+    }
+
     /// Starts the verify pings of a VIP again.
     pub fn begin(&mut self, vip: VipId) {
         let logged = self.vips.remove(&vip).and_then(|vip| vip.logged);
@@ -114,6 +130,7 @@ impl Acks {
 
     /// Ends the verify pings of a VIP that this node no longer owns.
     pub fn forget(&mut self, vip: VipId) {
+        self.requests.remove(&vip);
         self.vips.remove(&vip);
     }
 

@@ -43,8 +43,6 @@ pub(crate) struct Verifier {
     pub acks: Acks,
     /// The nodes that are real servers of each VIP. They ignore questions from an address that they have themselves.
     pub real_servers: BTreeMap<VipId, Vec<IpAddr>>,
-    /// What the engine has requested since the last round.
-    due: Vec<(VipId, Verify)>,
     /// When each interface's neighbors were last listed.
     listed_at: BTreeMap<u32, Instant>,
     /// When the silent gateways were last asked again.
@@ -134,16 +132,10 @@ impl Verifier {
             kernel,
             acks: Acks::default(),
             real_servers: BTreeMap::new(),
-            due: Vec::new(),
             listed_at: BTreeMap::new(),
             repeated_at: Instant::default(),
             responses,
         }
-    }
-
-    /// Records what the engine wants for a VIP, until the next round.
-    pub(crate) fn request(&mut self, vip: VipId, what: Verify) {
-        self.due.push((vip, what));
     }
 
     /// Notes a member's MAC addresses. Empty: it is no longer a member.
@@ -154,12 +146,6 @@ impl Verifier {
         } else {
             members.insert(node, macs.to_vec());
         }
-    }
-
-    /// This node no longer owns the VIP.
-    pub(crate) fn forget(&mut self, vip: VipId) {
-        self.due.retain(|(other, _)| *other != vip);
-        self.acks.forget(vip);
     }
 
     /// Forgets which neighbors asked for addresses that no longer belong to a VIP.
@@ -200,17 +186,17 @@ impl Verifier {
         let now = clock::now();
         if now.since(self.repeated_at) >= GATEWAY_INTERVAL {
             self.repeated_at = now;
-            // First, so that a request of the engine for the same VIP counts.
-            self.due.splice(0..0, self.acks.silent_gateways().map(|(vip, ..)| (vip, Verify::Again)));
+            let vips: Vec<VipId> = self.acks.silent_gateways().map(|(vip, ..)| vip).collect();
+            vips.into_iter().for_each(|vip| self.acks.request(vip, Verify::Again));
         }
         let requested = std::mem::take(&mut locked(&self.responses).requested_lists);
         for ifindex in requested {
             self.list_neighbors(ifindex);
         }
-        if self.due.is_empty() {
+        let mut due = self.acks.take_requests();
+        if due.is_empty() {
             return Vec::new();
         }
-        let mut due: BTreeMap<VipId, Verify> = std::mem::take(&mut self.due).into_iter().collect();
         let due = interfaces.vips.iter().filter_map(|vip| {
             let what = due.remove(&vip.id)?;
             // A virtual MAC moves with the VIP, so neighbors have nothing to learn.

@@ -96,6 +96,25 @@ fn answer_to_a_question_from_before_another_announcement_does_not_count() {
 }
 
 #[test]
+fn late_round_still_begins_or_ends_the_pings() {
+    use Verify::{Again, Begin, End};
+
+    for (requests, merged) in [
+        ([Begin, Again], Begin),
+        ([Again, Begin], Begin),
+        ([Again, End], End),
+        ([End, Again], End),
+        ([End, Begin], Begin),
+    ] {
+        let mut acks = Acks::default();
+        requests.into_iter().for_each(|what| acks.request(vip(1), what));
+
+        assert_eq!(acks.take_requests(), [(vip(1), merged)].into(), "{requests:?}");
+        assert_eq!(acks.take_requests(), BTreeMap::new());
+    }
+}
+
+#[test]
 fn neighbor_must_answer_all_addresses_of_a_vip() {
     let mut acks = begun(&[peer(7)]);
     acks.meet([(vip(1), 7, ip(101), peer(7))]);
