@@ -213,6 +213,27 @@ fn clients_are_challenged_with_the_takeover_after_a_power_failure() {
     }
 }
 
+/// Otherwise, the clients of a failed host would get their resets a second later.
+#[test]
+fn http3_is_only_held_back_for_a_last_owner_that_can_drain_it() {
+    let fast = Timers { advert: Duration::from_millis(30), lease: Duration::from_millis(150) };
+    for (nodes, timers) in [(2, LAN), (3, LAN), (3, fast)] {
+        let mut world = running(Plan { timers, preempt: false, ..one_vip(1, nodes) }, nodes);
+        let owner = |world: &World| world.holders(world.vips()[0])[0];
+
+        world.set_health(0, false);
+        world.run_until(world.now + 2 * SECOND);
+        let second = owner(&world);
+        assert_eq!(world.hosts[second].http3_waits, 1, "{nodes} nodes, {timers:?}");
+
+        // With three nodes, the first owner only stays alive, and the third one takes over.
+        world.set_health(0, nodes == 2);
+        world.power_off(second);
+        world.run_until(world.now + 2 * SECOND);
+        assert_eq!(world.hosts[owner(&world)].http3_waits, 0, "{nodes} nodes, {timers:?}");
+    }
+}
+
 #[test]
 fn backup_that_returns_to_a_failed_owner_challenges_its_clients() {
     let mut world = without_reset_delay(running(one_vip(1, 2), 2));

@@ -150,6 +150,8 @@ pub struct Host {
     pub returns: u32,
     /// When it has challenged the clients of another owner.
     pub challenges: Vec<Micros>,
+    /// Number of takeovers at which it has held HTTP/3 back.
+    pub http3_waits: u32,
     /// When it has announced a VIP.
     pub announcements: Vec<Micros>,
     /// When it has sent an ARP packet that waits for no budget.
@@ -392,6 +394,7 @@ impl World {
                 resets: 0,
                 returns: 0,
                 challenges: Vec::new(),
+                http3_waits: 0,
                 announcements: Vec::new(),
                 arp_packets: Vec::new(),
                 is_muted: false,
@@ -1130,6 +1133,7 @@ impl World {
             Action::Balance { .. } | Action::Drain(_) => {}
             Action::ResetConnections { .. } => self.hosts[at].resets += 1,
             Action::AwaitConnections(_) | Action::HoldResets { .. } => {}
+            Action::AwaitHttp3(_) => self.hosts[at].http3_waits += 1,
             Action::ResetClients(_) => self.hosts[at].challenges.push(self.now),
             Action::ProbeNeighbors(_) if self.hosts[at].is_cut_off || !self.hosts[at].has_neighbors => {}
             Action::ProbeNeighbors(vip) => self.schedule_input(at, 120, Input::NeighborAnswered(vec![vip])),

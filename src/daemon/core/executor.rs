@@ -167,10 +167,10 @@ impl Executor {
         }
         if !batch.awaited.is_empty() {
             installer.expect_connections(&batch.awaited, interfaces);
-            // Only at a takeover: after a restart, the kernel no longer knows this host's own clients.
-            let taken_over = batch.awaited.iter().filter(|id| !installer.is_served(**id));
-            finisher.http3.expect(taken_over.filter_map(|id| interfaces.vip(*id)), &installer.fence);
         }
+        finisher
+            .http3
+            .expect(batch.awaited_http3.iter().filter_map(|id| interfaces.vip(*id)), &installer.fence);
         finisher.http3.write(&installer.fence);
         if !batch.held.is_empty() {
             installer.hold_resets(&batch.held, interfaces);
@@ -626,6 +626,7 @@ impl Executor {
             | Action::Remove(_)
             | Action::Quiesce(_)
             | Action::AwaitConnections(_)
+            | Action::AwaitHttp3(_)
             | Action::HoldResets { .. }
             | Action::FinishKept { .. }
             | Action::CopyPackets { .. }

@@ -534,6 +534,9 @@ pub enum Action {
     },
     /// Forward the packets of all HTTP/3 connections that this host has not accepted itself. Without next hops, stop that.
     ForwardHttp3(haclusterd_proto::cluster::Http3),
+    /// This node takes the VIP over from a node that may finish HTTP/3. Drop the packets of unknown connections until they are
+    /// forwarded, for one second at most.
+    AwaitHttp3(VipId),
     /// Stop forwarding packets of the VIP to this node.
     StopForwarding {
         /// The VIP.

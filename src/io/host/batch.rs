@@ -12,6 +12,7 @@ use std::net::IpAddr;
 pub(crate) struct Batch {
     pub quiesced: Vec<VipId>,
     pub awaited: Vec<VipId>,
+    pub awaited_http3: Vec<VipId>,
     pub held: Vec<(VipId, Instant)>,
     pub copied: Vec<(VipId, Vec<IpAddr>, Instant)>,
     pub resets: Vec<VipId>,
@@ -56,6 +57,7 @@ impl Batch {
             }
             Action::Quiesce(vip) => self.quiesced.push(vip),
             Action::AwaitConnections(vip) => self.awaited.push(vip),
+            Action::AwaitHttp3(vip) => self.awaited_http3.push(vip),
             Action::HoldResets { vip, until } => self.held.push((vip, until)),
             Action::FinishKept { vip, until } => self.kept.push((vip, until)),
             Action::CopyPackets { vip, to, until } => self.copied.push((vip, to, until)),

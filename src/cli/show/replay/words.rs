@@ -319,6 +319,9 @@ impl Names {
                 let text = format!("forward {} connections of {vip} to {to}", connections.remaining);
                 (Some(connections.vip), true, text)
             }
+            Action::AwaitHttp3(vip) => {
+                (Some(*vip), false, format!("expect HTTP/3 of {} that another node drains", self.vip(*vip)))
+            }
             Action::ForwardHttp3(message) => {
                 let verb = if message.next_hops.is_empty() { "stop forwarding" } else { "forward" };
                 (Some(message.vip), false, format!("{verb} HTTP/3 of {}", self.vip(message.vip)))

@@ -109,21 +109,25 @@ impl Predecessors {
     ) {
         self.held_until = Instant::default();
         let (lease, last_owner) = (view.election.timers.lease, ownership.last_owner());
+        let may_finish = |(node, end)| view.now.since(end) < config.finish && view.is_alive(node);
         self.http3.begin(config.id, last_owner.map(|(node, _)| node), outbox);
+
         for (node, end) in ownership.earlier_owners() {
-            let peer = view.of(node);
+            let (peer, is_last) = (view.of(node), last_owner == Some((node, end)));
             // This node may only have got its adverts through a voter, or rarely.
             let silence = peer.silence().unwrap_or(Duration::MAX).min(view.now.since(end) + lease);
             // A short lease ends before its holder counts as failed.
-            let is_missing = !peer.is_alive() || (last_owner == Some((node, end)) && silence > lease / 2);
+            let is_missing = !peer.is_alive() || (is_last && silence > lease / 2);
             let can_finish = !peer.is_stopping() && peer.reach().is_none_or(|reach| reach.is_fenced);
 
             if is_missing && can_finish && view.now.since(end) < config.finish + config.reset_delay {
                 self.expect(node, view.now + config.reset_delay.saturating_sub(silence), config, view);
             }
+            if is_last && !is_missing && may_finish((node, end)) && view.node.config.fenced {
+                outbox.push(Action::AwaitHttp3(config.id));
+            }
         }
 
-        let may_finish = |(node, end)| view.now.since(end) < config.finish && view.is_alive(node);
         if !view.node.config.fenced || !ownership.earlier_owners().any(may_finish) {
             return;
         }
