@@ -249,8 +249,11 @@ fn hooks_learn_the_end_of_a_renamed_or_removed_vip_and_no_backup_takes_it() {
         let lab = Lab::form_with(&["member"; 3], "10.0.0.100/24", |node| node.extra_config = more.clone());
         let calls = || fs::read_to_string(&out).unwrap_or_default();
 
-        lab.nodes[0].must(&["vip", "add", "10.0.0.101/24", "--name", "api"]);
+        // Otherwise, the node that applies the settings first may own the VIP for a moment.
+        lab.nodes[0].must(&["vip", "add", "10.0.0.101/24", "--name", "api", "--only", "lb1"]);
         lab.until("the hook of the owner has run", |_| calls().contains("api owner"));
+        lab.nodes[0].must(&["vip", "set", "api", "--clear", "only"]);
+
         let owner = calls().lines().find_map(|line| line.strip_suffix(" api owner")).unwrap().to_owned();
         let settings = dir.path().join("settings");
         fs::write(&settings, lab.nodes[0].must(&["settings", "show"]).replace("\"api\"", "\"www\"")).unwrap();
