@@ -269,10 +269,13 @@ fn check_does_not_take_a_free_address() {
         let fake = Fake::new("aws", PRIVATE);
         let lab = Lab::create(&["member"], PRIVATE, |node| {
             connect(node, &fake);
+            // As a change of the cluster settings, this would be refused while the check fails.
+            node.only_files = true;
             node.config_changes.push(("[cluster]", "[cluster]\nall_failed = 'release'".into()));
             node.kill_nginx();
             fake.state().denied.insert(1);
         });
+        ends(&lab, 1, "config show", 0, "all_failed = \"release\"");
         until_status_has(&lab, 1, "lacks the permission");
         fake.state().denied.clear();
         until_status_has(&lab, 1, "calls to AWS succeed again");
