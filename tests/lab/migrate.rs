@@ -4,6 +4,7 @@
 use crate::lab::{self, Observation};
 use crate::net::Net;
 use crate::node::Node;
+use crate::orders::said;
 use crate::rival::{Check, Keepalived, VIP};
 use crate::{in_parallel, timed, timing};
 use rustix::process::Signal;
@@ -208,7 +209,8 @@ fn two_keepalived_hosts_become_a_cluster_with_imported_files() {
             sleep(SECOND);
         });
         assert_eq!((seen.holding.order.as_slice(), seen.failed()), (&[1][..], 0), "{seen:?}");
-        assert!(hosts.nodes[1].run(&["status"]).stdout.starts_with(b"OK"), "keepalived serves the VIP");
+        let status = said(&hosts.nodes[1].run(&["status"]));
+        assert!(status.starts_with("OK"), "keepalived serves the VIP: {status}");
         hosts.join(3, 2, &["--name", "lb3", "--listen", "10.0.0.13", "--role", "witness"]);
         hosts.start_node(3);
         let seen = hosts.observe("master joins the cluster", |hosts| {
