@@ -14,7 +14,7 @@
 #               with the one from `make vm-kernel`. --more and --releases then leave those out.
 #   --long      only the tests of tests/long.txt; with --vm, only those in virtual time
 #
-# LAB_AT_ONCE: the number of lab cases that run at the same time [default: 8 for each core, at most 32]
+# LAB_AT_ONCE: the number of lab cases that run at the same time [default: 4 for each core, at most 16]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # Makes bash use a decimal point in EPOCHREALTIME.
@@ -273,8 +273,8 @@ run_all() {
     # Computations use the processor time that the others leave. The shortest come last, so that all cores have work until the end.
     { cat "$logs/machines"; only ' (stories|model|sim) ' <"$logs/real" | tac; } | timed 'computations and virtual machines, beside the other tests' run_parallel $cores &
     except ' (stories|model|sim|lab) ' <"$logs/real" | timed 'unit and integration tests' run_parallel $((3 * cores))
-    # These mostly wait.
-    except "$mixed" <"$logs/cases" | timed lab run_parallel "${LAB_AT_ONCE:-$((8 * cores))}"
+    # These mostly wait, and must leave half of the processors free: on a slower machine, they would outlast the daemon's time limits.
+    except "$mixed" <"$logs/cases" | timed lab run_parallel "${LAB_AT_ONCE:-$((4 * cores))}"
     # Each restarts many daemons, which must be back within a lease.
     only "$mixed" <"$logs/cases" | timed 'with the last release' run_parallel $((2 * cores))
     wait
