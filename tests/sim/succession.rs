@@ -271,6 +271,39 @@ fn copy_does_not_yield_the_vote_of_its_original() {
     assert_eq!(voters(&world), [0, 1, 2]);
 }
 
+/// Three hosts are replaced in a hurry. The last of them may be the only voter, and have no time to yield before it says that it leaves.
+#[test]
+fn last_voter_that_leaves_passes_its_vote_on() {
+    let mut failed = Vec::new();
+    for lease_ms in [500, 2000, 2500, 3000, 4000] {
+        for seed in 0..8 {
+            let lease = Duration::from_millis(lease_ms);
+            let mut world =
+                World::new(Plan { timers: Timers { advert: lease / 10, lease }, ..one_vip(seed, 5) });
+            (0..3).for_each(|at| world.start(at));
+            world.run_until(60 * SECOND);
+            assert_eq!(voters(&world), [0, 1, 2]);
+
+            world.kill(2);
+            (3..5).for_each(|at| world.start(at));
+            world.run_until(world.now + (1 + seed) * SECOND);
+            for at in [0, 1] {
+                world.stop(at, true);
+                while world.hosts[at].engine.is_some() {
+                    world.run_until(world.now + 100 * MS);
+                }
+            }
+
+            world.run_until(world.now + 30 * SECOND);
+            assert!(world.violations.is_empty(), "{:?}", world.violations);
+            if world.holders(world.vips()[0]).len() != 1 {
+                failed.push((lease_ms, seed, voters(&world)));
+            }
+        }
+    }
+    assert_eq!(failed, [], "the VIP has no owner");
+}
+
 #[test]
 fn yield_with_the_profile_wan_fits_in_just_after_another_change() {
     let timers = Timers { advert: Duration::from_millis(200), lease: Duration::from_secs(2) };

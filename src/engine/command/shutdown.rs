@@ -77,7 +77,7 @@ impl Engine {
                 && self.routers.iter().all(|router| router.local.addresses.is_absent())
                 && !self.outbox.due.is_any_advert_due(now)
         };
-        let has_listeners = !self.election.listeners().is_empty();
+        let does_any_stay = self.election.peers.iter().any(|(_, peer)| !peer.left());
         match shutdown {
             // The connections have a time limit of their own, which is shorter.
             ShutdownPhase::Stopping { since }
@@ -92,7 +92,7 @@ impl Engine {
                 if !is_released {
                     self.outbox.warn(Notice::NotReleased(SHUTDOWN_TIMEOUT.as_secs()), now);
                 }
-                if self.node.is_leaving() && has_listeners {
+                if self.node.is_leaving() && does_any_stay {
                     self.node.shutdown = Some(ShutdownPhase::Leaving { since: now });
                     self.publish(now);
                 } else {

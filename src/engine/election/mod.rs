@@ -157,9 +157,11 @@ impl Election {
         self.voters.other().filter(|other| self.too_old.contains(other))
     }
 
-    /// All nodes that receive this node's adverts: every member that has not left.
+    /// All nodes that receive this node's adverts: every member that has not left. A voter that has left may have to propose its
+    /// successor, so it still gets them.
     pub(crate) fn listeners(&self) -> Vec<NodeId> {
-        self.peers.iter().filter(|(_, peer)| !peer.left()).map(|(node, _)| node).collect()
+        let listens = |(node, peer): &(NodeId, &Peer)| !peer.left() || self.voters.is_voter(*node);
+        self.peers.iter().filter(listens).map(|(node, _)| node).collect()
     }
 
     /// Number of the other members in the cluster document, which this node need not have met.
